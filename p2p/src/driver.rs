@@ -33,6 +33,7 @@ use crate::{
 use futures::StreamExt;
 pub(crate) use inputs::Inputs;
 use libp2p::{
+    core::upgrade::Version,
     kad::Mode,
     swarm::{self, Swarm},
 };
@@ -279,10 +280,13 @@ impl RunningOverlay {
             .with_idle_connection_timeout(config.peers.idle_timeout)
             // The swarm starts all addresses of a dial at once; `nat::Attempt` decides when each is
             // tried.
-            .with_dial_concurrency_factor(DIAL_CONCURRENCY);
+            .with_dial_concurrency_factor(DIAL_CONCURRENCY)
+            .with_substream_upgrade_protocol_override(Version::V1Lazy);
+        // A viewer waits for these two, mostly on a new connection.
+        let lazy = [protocols.kad(), protocols.services()].into();
         let mut swarm = Swarm::new(
             transport,
-            IpEndpoints::new(behaviour, resolved),
+            IpEndpoints::new(behaviour, resolved, lazy),
             identity.peer_id(),
             settings,
         );

@@ -3,6 +3,7 @@
 //! libp2p labels a connection with the address that it passed to the transport. But limits by network,
 //! peer scores and the observation of this node's own address all need the peer's IP address.
 
+use super::negotiation::{Handler, LazyProtocols};
 use crate::{Multiaddr, PeerId, address::has_name};
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
@@ -45,17 +46,19 @@ impl ResolvedAddrs {
     }
 }
 
-/// A behaviour that sees IP addresses in place of the names of its connections.
+/// A behaviour that sees IP addresses in place of the names of its connections. As the outermost one, it also
+/// gives each connection its [negotiation](super::negotiation).
 pub(crate) struct IpEndpoints<B> {
     inner: B,
     resolved: ResolvedAddrs,
+    lazy: LazyProtocols,
     /// Of the open connections that were dialled by name.
     endpoints: HashMap<ConnectionId, ConnectedPoint>,
 }
 
 impl<B> IpEndpoints<B> {
-    pub(crate) fn new(inner: B, resolved: ResolvedAddrs) -> Self {
-        Self { inner, resolved, endpoints: HashMap::new() }
+    pub(crate) fn new(inner: B, resolved: ResolvedAddrs, lazy: LazyProtocols) -> Self {
+        Self { inner, resolved, lazy, endpoints: HashMap::new() }
     }
 
     /// The endpoint of an open connection with its IP address. `reported` is that of the swarm's event.
@@ -79,7 +82,7 @@ impl<B> DerefMut for IpEndpoints<B> {
 }
 
 impl<B: NetworkBehaviour> NetworkBehaviour for IpEndpoints<B> {
-    type ConnectionHandler = B::ConnectionHandler;
+    type ConnectionHandler = Handler<B::ConnectionHandler>;
     type ToSwarm = B::ToSwarm;
 
     fn handle_pending_inbound_connection(
@@ -98,7 +101,8 @@ impl<B: NetworkBehaviour> NetworkBehaviour for IpEndpoints<B> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.inner.handle_established_inbound_connection(id, peer, local, remote)
+        let inner = self.inner.handle_established_inbound_connection(id, peer, local, remote)?;
+        Ok(Handler { inner, lazy: Arc::clone(&self.lazy) })
     }
 
     fn handle_pending_outbound_connection(
@@ -121,7 +125,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for IpEndpoints<B> {
     ) -> Result<THandler<Self>, ConnectionDenied> {
         let resolved = self.resolved.get(peer, addr);
         let addr = resolved.as_ref().unwrap_or(addr);
-        let handler = self.inner.handle_established_outbound_connection(
+        let inner = self.inner.handle_established_outbound_connection(
             id,
             peer,
             addr,
@@ -132,7 +136,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for IpEndpoints<B> {
         if let Some(address) = resolved {
             self.endpoints.insert(id, ConnectedPoint::Dialer { address, role_override, port_use });
         }
-        Ok(handler)
+        Ok(Handler { inner, lazy: Arc::clone(&self.lazy) })
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

@@ -11,6 +11,7 @@ mod dialer;
 mod gated;
 mod idle_timeout;
 mod ip_endpoints;
+mod negotiation;
 mod quic;
 mod receive_budget;
 #[cfg(test)]

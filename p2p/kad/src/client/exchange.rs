@@ -10,6 +10,7 @@ use crate::{
     rpc::{DropReason, KadQuery, KadResponse, RequestFailure},
 };
 use futures::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use libp2p::core::upgrade::NegotiationError;
 use std::io;
 
 /// Providers that a peer stores for one key.
@@ -59,6 +60,12 @@ pub(super) async fn exchange(
     Ok(Reply::AddProviders(if is_crowded { Receipt::Crowded } else { Receipt::Missing }))
 }
 
+/// Whether the peer lacks the protocol. A request does not wait for the negotiation, so its read shows that.
+fn is_refusal(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(NegotiationError::Failed))
+}
+
 /// Writes a query and reads its response.
 async fn ask(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -69,6 +76,7 @@ async fn ask(
     write(stream, &wire::encode_query(query)).await?;
     stream.flush().await.map_err(|_| ExchangeError::Stale)?;
     let bytes = wire::read(stream).await.map_err(|error| match error.kind() {
+        _ if is_refusal(&error) => ExchangeError::Failed(RequestFailure::Unsupported),
         io::ErrorKind::InvalidData => ExchangeError::Failed(RequestFailure::Malformed),
         _ => ExchangeError::Stale,
     })?;

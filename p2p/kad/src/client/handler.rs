@@ -1,7 +1,7 @@
 //! The client side on one connection: assigns requests to streams.
 //!
 //! After a response a stream is kept for a short time and reused for the next request, which saves
-//! a round trip for negotiation. Only requests keep a connection open, not idle streams.
+//! its negotiation. Only requests keep a connection open, not idle streams.
 
 use super::{
     Limits, QueuedRequest, Reply,
