@@ -50,7 +50,7 @@
 #                       cases names, filters and routers stand for their groups. Takes five minutes
 #
 #   cloud [--keep]      found a network by the manual on three servers behind 1:1 NATs, which are known
-#                       only by names; then change their addresses. Takes six minutes
+#                       only by names; then change their addresses. Takes nine minutes
 #
 #   share [ROUND ...] [--keep]
 #                       ten viewers beside a greedy one at an uplink of 20 Mbit/s: http, quic,
@@ -262,7 +262,7 @@ case "$command" in
             uplink) step "starting nodes behind routers, and changing their uplinks (about two minutes)" ;;
             home) step "starting nodes at home, and restarting them and their routers (about three minutes)" ;;
             reach) step "starting nodes with names, filters and routers (five minutes for all cases)" ;;
-            cloud) step "founding a network on cloud servers, and moving them (six minutes)" ;;
+            cloud) step "founding a network on cloud servers, and moving them (nine minutes)" ;;
             beside_kubo) step "transferring video with both programs (about six minutes)" ;;
             share) step "sharing an uplink (40 seconds per round)" ;;
         esac
