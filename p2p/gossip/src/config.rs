@@ -11,7 +11,7 @@ use std::time::Duration;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Whether the messages that this node publishes also carry gossipsub's own signature, without which
-    /// js-libp2p drops them. Each peer then verifies every copy that it receives. Default: true.
+    /// js-libp2p drops them. Each peer then has one more signature to verify. Default: true.
     pub strict_sign: bool,
     /// Maximum payload on the control topics, in bytes. Default: 1 MiB.
     pub control_max_payload: usize,
@@ -42,7 +42,7 @@ pub struct Config {
     /// Interval at which accepted messages are forwarded, together. Neighbours that receive a
     /// message at the same time then do not send it to each other. Delays a message by half the
     /// interval at each hop, but not for local subscribers. At most 1 s and two heartbeats; 0
-    /// forwards at once. Default: 100 ms.
+    /// forwards at once. Default: 0.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub forward_within: Duration,
@@ -137,7 +137,7 @@ impl Default for Config {
             mesh_low: 4,
             // With 5, a mesh would prune a peer for each one that joins.
             mesh_high: 6,
-            forward_within: Duration::from_millis(100),
+            forward_within: Duration::ZERO,
             forward_together: 32,
             ttl: Duration::from_secs(60),
             max_ttl: Duration::from_secs(120),

@@ -1,9 +1,8 @@
 //! The signed envelope of every gossip message.
 //!
-//! gossipsub can sign messages itself, but it verifies each copy before its duplicate check, and a
-//! mesh delivers six or seven copies of a message. With 100 nodes on one machine, that was most of
-//! the cost of gossip. So the author's signature follows the envelope within the message data, and
-//! is verified once per message, during validation. It also covers the chain and the topic.
+//! The author's signature follows the envelope within the message data, and is verified once per
+//! message, during validation. It also covers the chain and the topic. gossipsub's own signature is
+//! optional.
 //!
 //! The message id is a hash of all data, signature included, so it is safe to check for duplicates
 //! first: changing any bit makes a different message, which cannot suppress the original, and whose

@@ -1,13 +1,12 @@
-//! Queue of accepted messages that are forwarded to the mesh in batches.
+//! Queue of accepted messages that are forwarded to the mesh.
 //!
-//! In a mesh, a node forwards a message to all mesh peers that have not sent it. Two neighbours
-//! that receive it at about the same time would send it to each other, and most do, since a message
-//! reaches all nodes within a few hops. So each node forwards at its own fixed times, ten a second
-//! by default: neighbours that have sent the message by then are skipped, and it crosses each link
-//! once. Several messages to one peer in a batch cost both sides little more than one, because most
-//! of the cost is waking the connection's tasks. A batch that is full is forwarded early, since a
-//! large one would delay incoming messages. gossipsub drops what a peer's send queue cannot hold,
-//! so a batch fills at most half of that, and a pause lets it drain. The caller passes the time.
+//! By default a message leaves at once. gossipsub drops what a peer's send queue cannot hold, so a
+//! burst leaves in batches of at most half of that, and a pause lets it drain.
+//!
+//! With the setting `forward_within`, each node forwards at fixed times of its own. Neighbours that
+//! have sent a message by then are skipped, which saves copies and delays each hop. A batch that is
+//! full is forwarded early, since a large one would delay incoming messages. The caller passes the
+//! time.
 
 use super::{Channel, Config, Topic, params::as_f64};
 use crate::PeerId;

@@ -7,11 +7,16 @@
 //! unchanged. The wrapper also serves the direct peers of the [`ring`](crate::ring).
 
 use super::{
-    Channel, GossipMetrics, Topic, params::Inner, score::THRESHOLDS, topic::ByTopic,
+    Channel, GossipMetrics, Topic,
+    params::Inner,
+    score::THRESHOLDS,
+    topic::ByTopic,
     validate::Reason,
+    verify_once::{VerifiedFrames, VerifyOnce},
 };
 use crate::{Multiaddr, PeerId, metrics_builder::gauge};
-use futures::future::Either;
+use asynchronous_codec::FramedRead;
+use futures::{StreamExt, future::Either, stream::BoxStream};
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
     gossipsub::{Event, TopicHash, ValidationError},
@@ -26,14 +31,14 @@ use libp2p::{
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::time::{Instant, Sleep, sleep};
 
 type InnerHandler = <Inner as NetworkBehaviour>::ConnectionHandler;
-type InnerEvent = <InnerHandler as ConnectionHandler>::ToBehaviour;
-type InboundProtocol = <InnerHandler as ConnectionHandler>::InboundProtocol;
+pub(crate) type InnerEvent = <InnerHandler as ConnectionHandler>::ToBehaviour;
+pub(crate) type InboundProtocol = <InnerHandler as ConnectionHandler>::InboundProtocol;
 type OutboundProtocol = <InnerHandler as ConnectionHandler>::OutboundProtocol;
 type InboundInfo = <InnerHandler as ConnectionHandler>::InboundOpenInfo;
 type OutboundInfo = <InnerHandler as ConnectionHandler>::OutboundOpenInfo;
@@ -98,6 +103,7 @@ pub struct InstrumentedGossipsub {
     kept: HashSet<(PeerId, ConnectionId)>,
     /// Connections that have entered or left `kept`, and whose handlers do not know that yet.
     kept_changes: Vec<(PeerId, ConnectionId)>,
+    verified: VerifiedFrames,
 }
 
 impl InstrumentedGossipsub {
@@ -121,6 +127,7 @@ impl InstrumentedGossipsub {
             connections: HashMap::new(),
             kept: HashSet::new(),
             kept_changes: Vec::new(),
+            verified: VerifiedFrames::default(),
         }
     }
 
@@ -273,7 +280,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let inner = self.inner.handle_established_inbound_connection(id, peer, local, remote)?;
-        Ok(Handler::new(inner))
+        Ok(Handler::new(inner, self.verified.clone()))
     }
 
     fn handle_established_outbound_connection(
@@ -286,7 +293,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
     ) -> Result<Handler, ConnectionDenied> {
         let inner =
             self.inner.handle_established_outbound_connection(id, peer, addr, role, port)?;
-        Ok(Handler::new(inner))
+        Ok(Handler::new(inner, self.verified.clone()))
     }
 
     /// Hides peers' addresses from gossipsub, which would remember each of them forever.
@@ -388,9 +395,13 @@ pub enum HandlerCommand {
     KeepAlive(bool),
 }
 
-/// gossipsub's handler of one connection, with stream counts.
+/// gossipsub's handler of one connection, with stream counts. It reads the inbound stream in gossipsub's
+/// place, see [`VerifyOnce`].
 pub struct Handler {
     inner: InnerHandler,
+    verified: VerifiedFrames,
+    /// The events of the inbound stream; `None` for a frame that cannot be decoded.
+    incoming: Option<BoxStream<'static, Option<InnerEvent>>>,
     is_kept: bool,
     inbound: u32,
     outbound: u32,
@@ -401,10 +412,12 @@ pub struct Handler {
 }
 
 impl Handler {
-    fn new(inner: InnerHandler) -> Self {
+    fn new(inner: InnerHandler, verified: VerifiedFrames) -> Self {
         let poll_timer = Box::pin(sleep(HANDLER_POLL_INTERVALS[0]));
         Self {
             inner,
+            verified,
+            incoming: None,
             is_kept: false,
             inbound: 0,
             outbound: 0,
@@ -414,7 +427,17 @@ impl Handler {
     }
 
     fn is_disabled(&self) -> bool {
-        matches!(self.inner, InnerHandler::Disabled(_))
+        matches!(self.inner, InnerHandler::Disabled(_)) || self.inbound >= MAX_STREAMS
+    }
+
+    /// The next event of the inbound stream. The stream is dropped at its end, and after an error.
+    fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<InnerEvent> {
+        let Some(incoming) = &mut self.incoming else { return Poll::Pending };
+        let Some(event) = ready!(incoming.poll_next_unpin(cx)).flatten() else {
+            self.incoming = None;
+            return Poll::Pending;
+        };
+        Poll::Ready(event)
     }
 }
 
@@ -446,7 +469,10 @@ impl ConnectionHandler for Handler {
             let next = if self.outbound == 0 { first } else { later };
             self.poll_timer.as_mut().reset(Instant::now() + next);
         }
-        self.inner.poll(cx).map(|event| event.map_custom(Either::Left))
+        if let Poll::Ready(event) = self.inner.poll(cx) {
+            return Poll::Ready(event.map_custom(Either::Left));
+        }
+        self.poll_incoming(cx).map(Either::Left).map(ConnectionHandlerEvent::NotifyBehaviour)
     }
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Report>> {
@@ -491,7 +517,23 @@ impl ConnectionHandler for Handler {
             }
         }
         self.outbound += u32::from(event.is_outbound());
-        self.inner.on_connection_event(event);
+        match event {
+            ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
+                protocol: Either::Left((stream, kind)),
+                ..
+            }) => {
+                let parts = stream.into_parts();
+                let decoder = VerifyOnce { decoder: parts.codec, verified: self.verified.clone() };
+                let frames = FramedRead::new(parts.io, decoder).map(Result::ok);
+                // gossipsub takes a peer into a mesh only if it knows its version.
+                let version = futures::stream::iter([Some(InnerEvent::PeerKind(kind))]);
+                self.incoming = Some(version.chain(frames).boxed());
+            }
+            event => self.inner.on_connection_event(event),
+        }
+        if self.is_disabled() {
+            self.incoming = None;
+        }
         // The handler is also disabled, correctly, if the peer does not support the protocol; that
         // happens at the first stream.
         let limit_reached = self.inbound >= MAX_STREAMS || self.outbound >= MAX_STREAMS;

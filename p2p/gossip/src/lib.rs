@@ -3,10 +3,10 @@
 //! A received message passes gossipsub's duplicate check, then the
 //! [`ValidationQueue`](validation_queue) beside the swarm's task ([`validate`]: author, envelope,
 //! age, signature; then the author's rate limit). It is accepted, ignored or rejected. An accepted
-//! message goes into the [`Logs`] at once, and to the mesh with the next batch (`forward_queue`).
+//! message goes into the [`Logs`], and to the mesh (`forward_queue`).
 //! `instrumented` wraps gossipsub and reports what gossipsub itself refuses. This node's own
 //! messages wait in the `outbox` until peers accept them. Each message also goes to the direct peers
-//! of the [`ring`].
+//! of the [`ring`], and a small one to the `near` peers.
 //!
 //! A peer's score has two parts: gossipsub's own from the messages it sends (`params`), and the
 //! application score ([`score`]) from on-chain reputation, from past faults that [`fault_ledger`]
@@ -28,6 +28,7 @@ mod logs;
 mod mesh_admission;
 mod message_log;
 mod metrics;
+mod near;
 mod outbox;
 pub mod params;
 pub mod ring;
@@ -37,6 +38,7 @@ mod topic;
 mod unwanted_messages;
 pub mod validate;
 mod validation_queue;
+mod verify_once;
 
 #[cfg(test)]
 mod connection_upgrade_tests;

@@ -13,6 +13,7 @@ use super::{
     health::TopicHealth,
     instrumented::InstrumentedGossipsub,
     mesh_admission::Topics,
+    near::NearPeers,
     outbox::Outbox,
     params::{self, as_f64},
     ring::{DirectPeers, Position, Role},
@@ -112,6 +113,10 @@ struct GossipPeer {
     since: Instant,
     /// `None` over the in-process transport.
     ip: Option<IpAddr>,
+    /// Whether this node has opened the first connection.
+    is_dialled: bool,
+    /// The shortest round trip of its pings.
+    rtt: Option<Duration>,
     position: Position,
     /// `None` until it has identified itself.
     role: Option<Role>,
@@ -144,7 +149,8 @@ pub struct Gossip {
     /// Whether this node is a member of the ring.
     is_member: bool,
     direct: DirectPeers,
-    /// Whether peers have changed since `direct` was selected.
+    near: NearPeers,
+    /// Whether peers have changed since `direct` and `near` were selected.
     has_new_candidates: bool,
     health: ByTopic<TopicHealth>,
     /// When a message was last accepted, and when a vote.
@@ -189,6 +195,7 @@ impl Gossip {
             creation_times: CreationTimes::new(millis(config.max_skew / 2).into()),
             is_member: false,
             direct: DirectPeers::new(position),
+            near: NearPeers::default(),
             has_new_candidates: false,
             health: ByTopic::new(|_| TopicHealth::default()),
             last_accepted: None,
@@ -405,8 +412,10 @@ impl Gossip {
             for PendingForward { id, from, topic, size } in
                 iter::from_fn(|| queue.due(now)).flatten()
             {
+                let mut recipients = self.direct.recipients(topic, size, now);
+                recipients.extend(self.near.recipients(size));
                 // gossipsub sends an accepted message to the peers that have not sent it.
-                behaviour.with_recipients(&self.direct.recipients(topic, size, now), |inner| {
+                behaviour.with_recipients(&recipients, |inner| {
                     inner.report_message_validation_result(&id, &from, MessageAcceptance::Accept)
                 });
             }

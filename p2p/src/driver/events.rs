@@ -57,7 +57,7 @@ impl RunningOverlay {
                 }
                 let behaviours = self.swarm.behaviour_mut().gossip();
                 let ip = ip_of(endpoint.get_remote_address());
-                self.gossip.on_connected(peer_id, ip, behaviours, now);
+                self.gossip.on_connected(peer_id, ip, endpoint.is_dialer(), behaviours, now);
             }
             SwarmEvent::ConnectionClosed {
                 peer_id,
@@ -201,6 +201,7 @@ impl RunningOverlay {
                 if let Ok(rtt) = event.result {
                     self.nat.on_ping(&event.peer, rtt);
                     self.peers.on_ping(&event.peer, rtt);
+                    self.gossip.on_ping(&event.peer, rtt);
                 }
             }
             BehaviourEvent::Mdns(mdns::Event::Discovered(found)) => {

@@ -9,12 +9,17 @@ use crate::{
     identity::key_of,
     mesh_admission::{self, MeshCandidate, MeshLimits, Topics},
     metrics_builder::gauge,
+    near::{self, NearPeers},
     ring::{Candidate, Position, Role, Span},
     score::{ApplicationScore, THRESHOLDS},
     validate::Reason,
 };
 use libp2p::gossipsub;
-use std::{collections::BTreeMap, net::IpAddr, time::Instant};
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 
 impl Gossip {
     /// Records a fault of the peer and of its address, and updates its score in both behaviours.
@@ -50,12 +55,15 @@ impl Gossip {
         &mut self,
         peer: PeerId,
         ip: Option<IpAddr>,
+        is_dialled: bool,
         mut behaviours: Behaviours<'_>,
         now: Instant,
     ) {
         let state = self.peers.entry(peer).or_insert_with(|| GossipPeer {
             since: now,
             ip,
+            is_dialled,
+            rtt: None,
             position: Position::of(&peer),
             role: None,
             subscribed: Topics::default(),
@@ -78,7 +86,14 @@ impl Gossip {
         }
     }
 
-    /// Selects the direct peers again if peers have changed, and keeps their connections open.
+    /// Handles the round trip of a ping.
+    pub fn on_ping(&mut self, peer: &PeerId, rtt: Duration) {
+        if let Some(state) = self.peers.get_mut(peer) {
+            state.rtt = Some(state.rtt.map_or(rtt, |known| known.min(rtt)));
+        }
+    }
+
+    /// Selects the direct and the near peers again if peers have changed, and keeps their connections open.
     pub(super) fn select_direct_peers(&mut self, behaviours: &mut Behaviours<'_>, now: Instant) {
         if !std::mem::take(&mut self.has_new_candidates) {
             return;
@@ -96,7 +111,16 @@ impl Gossip {
         };
         let candidates: Vec<Candidate> = self.oldest_first().filter_map(candidate).collect();
         self.direct.select(self.is_member, &candidates);
-        behaviours.control.keep_alive(self.direct.all());
+        self.near =
+            NearPeers::select(candidates.iter().filter_map(|it| self.as_near(it)).collect());
+        behaviours.control.keep_alive(self.direct.all().chain(self.near.all()));
+    }
+
+    /// `None` for foreign peers, which are leaves, and for peers at a circuit relay, which limits bytes.
+    fn as_near(&self, candidate: &Candidate) -> Option<near::Candidate> {
+        let Candidate { peer, role, .. } = *candidate;
+        let state = self.peers.get(&peer).filter(|it| it.ip.is_some() && role != Role::Foreign)?;
+        Some(near::Candidate { peer, rtt: state.rtt?, is_dialled: state.is_dialled })
     }
 
     /// Whether reputation and faults allow a peer to be in a mesh, or to be a direct peer.
@@ -105,9 +129,9 @@ impl Gossip {
         ApplicationScore::new(standing, guilt, None).total >= 0.0
     }
 
-    /// The neighbours on the ring, and the leaves.
+    /// The neighbours on the ring, the leaves, and the near peer that this node has chosen.
     pub fn direct_peers(&self) -> impl Iterator<Item = &PeerId> {
-        self.direct.all()
+        self.direct.all().chain(&self.near.chosen)
     }
 
     /// The part of the ring in which a peer would be a better neighbour than the present ones.

@@ -85,7 +85,8 @@ impl Gossip {
         self.check_author(topic)?;
 
         let created_ms = self.creation_times.next(topic, &payload, now_ms);
-        let direct = self.direct.recipients(topic, payload.len(), now);
+        let mut direct = self.direct.recipients(topic, payload.len(), now);
+        direct.extend(self.near.recipients(payload.len()));
         let bytes = Envelope::new(payload.clone(), created_ms, millis(self.config.ttl))
             .sign(&self.chain, topic.name(), self.identity.keypair())
             .map_err(|error| PublishError::Failed(error.to_string()))?;
