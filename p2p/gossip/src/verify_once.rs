@@ -6,15 +6,12 @@
 
 use crate::instrumented::InnerEvent;
 use asynchronous_codec::{BytesMut, Decoder};
-use lru::LruCache;
 use nsn_base::sync::lock;
-use std::{
-    num::NonZeroUsize,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
-/// Number of remembered frames, of 80 bytes each: those of four seconds at 1,000 messages a second.
-const MAX_FRAMES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
+/// Number of slots for frames, of 33 bytes each. The copies of a message arrive within 0.2 s. At 1,000 messages a
+/// second, one frame in ten loses its slot in that time, and is verified again.
+const SLOTS: usize = 2048;
 
 /// Protobuf keys in the pubsub specification: `RPC.publish`; `from`, `data`, `seqno` and `topic` of a `Message`; and
 /// its `signature`.
@@ -25,13 +22,31 @@ const SIGNATURE: u8 = 0x2a;
 /// The key of field 15, which a `Message` does not have, and a decoder skips.
 const UNKNOWN: u8 = 0x7a;
 
-/// Hashes of the frames with a valid signature. All connections of a behaviour share them.
+/// Hashes of recent frames with a valid signature, each in the slot that it selects. All connections of a behaviour
+/// share them.
 #[derive(Clone)]
-pub(crate) struct VerifiedFrames(Arc<Mutex<LruCache<blake3::Hash, ()>>>);
+pub(crate) struct VerifiedFrames(Arc<Mutex<Vec<Option<blake3::Hash>>>>);
 
 impl Default for VerifiedFrames {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(LruCache::sparse(MAX_FRAMES))))
+        Self(Arc::new(Mutex::new(vec![None; SLOTS])))
+    }
+}
+
+impl VerifiedFrames {
+    fn slot_of(hash: blake3::Hash) -> usize {
+        let [first, second, ..] = *hash.as_bytes();
+        usize::from(u16::from_le_bytes([first, second])) % SLOTS
+    }
+
+    fn contains(&self, hash: blake3::Hash) -> bool {
+        lock(&self.0).get(Self::slot_of(hash)) == Some(&Some(hash))
+    }
+
+    fn insert(&self, hash: blake3::Hash) {
+        if let Some(slot) = lock(&self.0).get_mut(Self::slot_of(hash)) {
+            *slot = Some(hash);
+        }
     }
 }
 
@@ -85,7 +100,7 @@ impl<D: Decoder<Item = InnerEvent>> Decoder for VerifyOnce<D> {
             return self.decoder.decode(buffer);
         };
         let hash = blake3::hash(bytes);
-        let hidden = lock(&self.verified.0).contains(&hash).then(|| signature.to_vec());
+        let hidden = self.verified.contains(hash).then(|| signature.to_vec());
         if let Some(key) = buffer.get_mut(key_at).filter(|_| hidden.is_some()) {
             *key = UNKNOWN;
         }
@@ -97,7 +112,7 @@ impl<D: Decoder<Item = InnerEvent>> Decoder for VerifyOnce<D> {
         {
             match hidden {
                 Some(signature) => message.signature = Some(signature),
-                None => _ = lock(&self.verified.0).put(hash, ()),
+                None => self.verified.insert(hash),
             }
         }
         Ok(event)

@@ -69,9 +69,9 @@ fn only_remembered_frames_skip_the_verification() {
         assert_eq!(decode(&mut wrapper, &valid).unwrap().0.len(), 1);
         assert_eq!(decode(&mut wrapper, &forged).unwrap().1, 1);
     }
-    assert_eq!(lock(&wrapper.verified.0).len(), 1);
+    assert!(wrapper.verified.contains(blake3::hash(&valid)));
 
-    lock(&wrapper.verified.0).put(blake3::hash(&forged), ());
+    wrapper.verified.insert(blake3::hash(&forged));
     assert_eq!(decode(&mut wrapper, &forged).unwrap().0.len(), 1);
 }
 
