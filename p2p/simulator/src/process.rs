@@ -6,17 +6,21 @@ use crate::{
     kernel::{Kernel, kernel},
     random,
 };
+use nsn_base::sync::lock;
 use std::{
     cell::RefCell,
     collections::BTreeMap,
+    fs,
     future::{pending, poll_fn},
+    path::PathBuf,
     pin::{Pin, pin},
     rc::Rc,
     sync::{
-        Arc, Barrier,
+        Arc, Barrier, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::Poll,
+    thread,
     time::Duration,
 };
 use tokio::{
@@ -122,8 +126,11 @@ struct Runner {
 
 impl Runner {
     fn new() -> Self {
-        let blocking =
-            Arc::new(BlockingThread { is_waiting: false.into(), barrier: Barrier::new(2) });
+        let blocking = Arc::new(BlockingThread {
+            is_waiting: false.into(),
+            barrier: Barrier::new(2),
+            proc_dir: Mutex::default(),
+        });
         let [named, started, stopped] = [(); 3].map(|()| Arc::clone(&blocking));
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -135,7 +142,11 @@ impl Runner {
                 "blocking".into()
             })
             .on_thread_start(move || started.meet())
-            .on_thread_stop(move || stopped.meet())
+            .on_thread_stop(move || {
+                let dir = fs::canonicalize("/proc/thread-self");
+                *lock(&stopped.proc_dir) = dir.expect("a mounted /proc");
+                stopped.meet();
+            })
             .build();
         Self { runtime: runtime.expect("three free file descriptors for each host"), blocking }
     }
@@ -157,6 +168,8 @@ impl Runner {
 struct BlockingThread {
     is_waiting: AtomicBool,
     barrier: Barrier,
+    /// Its folder in `/proc`, which exists until it has ended.
+    proc_dir: Mutex<PathBuf>,
 }
 
 impl BlockingThread {
@@ -165,6 +178,10 @@ impl BlockingThread {
         if self.is_waiting.swap(false, SeqCst) {
             self.meet();
             self.meet();
+            // Its end frees its stack, whose address seeds the hash maps of the next thread.
+            while lock(&self.proc_dir).exists() {
+                thread::yield_now();
+            }
         }
     }
 

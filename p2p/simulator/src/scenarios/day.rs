@@ -21,6 +21,10 @@ use tokio::time::interval;
 const STEP: Duration = Duration::from_secs(2);
 const STEPS_PER_HOUR: usize = 1800;
 
+/// Interval of the lookups for a key without a provider, in steps. Only these ask peers for certain, since in a small
+/// network each node holds all records.
+const ABSENT_EVERY: usize = 30;
+
 /// Interval of the restarts, in steps.
 const RESTART_EVERY: usize = 300;
 
@@ -35,7 +39,7 @@ pub struct Options {
     /// Number of nodes
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(3..))]
     nodes: u16,
-    /// Virtual hours
+    /// Virtual hours, at least 4
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(4..))]
     hours: u16,
 }
@@ -78,7 +82,7 @@ impl Network {
         let mut steps = interval(STEP);
         for step in 1..=STEPS_PER_HOUR {
             steps.tick().await;
-            self.publish_and_look_up().await;
+            self.publish_and_look_up(step.is_multiple_of(ABSENT_EVERY)).await;
             lowest = lowest.min(Usage::read()?);
             if step.is_multiple_of(RESTART_EVERY) {
                 self.restart_one().await?;
@@ -88,14 +92,16 @@ impl Network {
     }
 
     /// Only nodes that never restart ask, so each failure is one too many.
-    async fn publish_and_look_up(&mut self) {
+    async fn publish_and_look_up(&mut self, is_absent: bool) {
         let overlay = &self.members[self.rng.random_range(..self.steady())].node.overlay;
         let topic = *Topic::ALL.choose(&mut self.rng).expect("a topic");
         self.failed_messages += u32::from(overlay.gossip.publish(topic, PAYLOAD).await.is_err());
 
-        let wanted = key(self.rng.random_range(..self.members.len()));
+        let provided = self.rng.random_range(..self.members.len());
+        let wanted = key(if is_absent { self.members.len() + provided } else { provided });
         let providers = overlay.dht.find_providers(wanted, 1).await;
-        self.failed_lookups += u32::from(providers.is_err());
+        let is_right = providers.is_ok_and(|found| found.is_empty() == is_absent);
+        self.failed_lookups += u32::from(!is_right);
     }
 
     async fn restart_one(&mut self) -> Result<(), Failure> {
@@ -156,6 +162,10 @@ async fn measure(setup: Setup, options: &Options) -> Result<Vec<Usage>, Failure>
         report_progress(&format!("hour {hour}: {usage:?}"));
         hours.push(usage);
     }
+
+    // What remains now was left behind by killed nodes or by the simulator.
+    network.members.clear();
+    report_progress(&format!("all nodes are off: {:?}", Usage::read()?));
 
     match network {
         Network { failed_messages: 0, failed_lookups: 0, .. } => Ok(hours),

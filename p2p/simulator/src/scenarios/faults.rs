@@ -20,7 +20,7 @@ const ROUNDS: usize = 3;
 /// Options of the scenario.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Number of nodes
+    /// Number of nodes, at least 12
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(12..))]
     nodes: u16,
 }
@@ -77,7 +77,7 @@ pub fn run(setup: Setup, options: &Options) -> Outcomes {
     let Recovery { last_loss, peers, failures } = simulate(setup.seed, async {
         let lab = SimulatedLab { setup, hosts: Vec::new(), dropped_before: 0 };
         let mut network = Box::pin(run_faults(&plan, Box::new(lab), 1)).await;
-        report_progress("all faults are repaired");
+        report_progress("the faults have ended; checking the invariants");
         recover(&mut network).await
     });
     if !failures.is_empty() {

@@ -9,6 +9,7 @@ use crate::{
     kernel::kernel,
     process::{Process, simulate},
 };
+use clap::builder::RangedU64ValueParser;
 use nsn_base::sync::lock;
 use nsn_p2p::gossip::Topic;
 use nsn_testnet::{
@@ -23,7 +24,7 @@ use nsn_testnet::{
 };
 use rand::{Rng, seq::IndexedRandom};
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 use tokio::time::{Instant, sleep, sleep_until};
@@ -48,11 +49,11 @@ pub struct Options {
     /// Number of messages
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     messages: u32,
-    /// Messages a second, of all nodes together
+    /// Messages a second, of all nodes together; a whole number
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Bytes of each payload
-    #[arg(long, default_value_t = 256)]
+    /// Bytes of each payload, at most 16 MiB
+    #[arg(long, default_value_t = 256, value_parser = RangedU64ValueParser::<usize>::new().range(..=16 << 20))]
     size: usize,
     /// The topic [default: each in turn]
     #[arg(long)]
@@ -87,14 +88,15 @@ struct Figures {
 
 /// Runs the scenario.
 pub fn run(setup: Setup, options: &Options) -> Outcomes {
+    let others = [SETTINGS[0], SETTINGS[1], NEAR];
+    options.selection.check(&others.map(|it| it.name))?;
+
     let mut sides = Vec::new();
     if options.selection.includes(OWN) {
         let figures = simulate(setup.seed, on_overlay(setup, options))?;
         sides.push(Side { name: OWN, is_rival: false, figures });
     }
-    for settings in
-        SETTINGS.into_iter().chain([NEAR]).filter(|it| options.selection.includes(it.name))
-    {
+    for settings in others.into_iter().filter(|it| options.selection.includes(it.name)) {
         let figures = simulate(setup.seed, on_stock(setup, options, settings))?;
         sides.push(Side { name: settings.name, is_rival: settings.name != NEAR.name, figures });
     }
@@ -151,12 +153,20 @@ async fn on_overlay(setup: Setup, options: &Options) -> Result<Figures, Failure>
     }
 
     let hosts: Vec<_> = members.iter().map(|member| member.process.host()).collect();
+    let first_refusal = Arc::new(OnceLock::new());
     let publish = |author: usize, topic, payload| {
         let gossip = members[author].node.overlay.gossip.clone();
-        // A refused message counts as lost.
-        members[author].process.spawn(async move { gossip.publish(topic, payload).await });
+        let first_refusal = Arc::clone(&first_refusal);
+        members[author].process.spawn(async move {
+            if let Err(error) = gossip.publish(topic, payload).await {
+                first_refusal
+                    .get_or_init(|| format!("an author has refused a message on {topic}: {error}"));
+            }
+        });
     };
-    Ok(carry(OWN, setup, options, &hosts, &delays, publish).await)
+
+    let figures = carry(OWN, setup, options, &hosts, &delays, publish).await;
+    first_refusal.get().map_or(figures, |refusal| Err(refusal.as_str().into()))
 }
 
 async fn on_stock(setup: Setup, options: &Options, settings: Settings) -> Result<Figures, Failure> {
@@ -183,10 +193,10 @@ async fn on_stock(setup: Setup, options: &Options, settings: Settings) -> Result
     sleep(SETTLE).await;
 
     let publish = |author: usize, topic, payload| nodes[author].publish(topic, payload);
-    Ok(carry(settings.name, setup, options, &hosts, &delays, publish).await)
+    carry(settings.name, setup, options, &hosts, &delays, publish).await
 }
 
-/// Publishes all messages, and waits for their deliveries.
+/// Publishes all messages, and waits for their deliveries. Fails without any, since there is no delay to report.
 async fn carry(
     name: &str,
     setup: Setup,
@@ -194,7 +204,7 @@ async fn carry(
     hosts: &[Host],
     delays: &Delays,
     publish: impl Fn(usize, Topic, Vec<u8>),
-) -> Figures {
+) -> Result<Figures, Failure> {
     let mut rng = setup.rng();
     let bytes_before = kernel().internet.traffic().bytes;
     let mut direct = Vec::new();
@@ -214,15 +224,18 @@ async fn carry(
         sleep(POLL_INTERVAL).await;
     }
     report_progress(&format!("{name}: {} of {expected} deliveries", delays.count()));
+    if delays.count() == 0 {
+        return Err(format!("{name} has delivered nothing").into());
+    }
 
     let bytes = kernel().internet.traffic().bytes - bytes_before;
     let lost = expected.saturating_sub(delays.count());
     let mut delays = lock(&delays.0);
-    Figures {
+    Ok(Figures {
         median_secs: quantile(&mut delays, 0.5),
         p99_secs: quantile(&mut delays, 0.99),
         direct_p99_secs: quantile(&mut direct, 0.99),
         bytes: real(bytes) / real(expected),
         lost: real(lost),
-    }
+    })
 }

@@ -43,8 +43,8 @@ const SILENT_ONE_IN: usize = 4;
 /// Options of the scenario.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Number of nodes
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(4..))]
+    /// Number of nodes; at least 40, since 20 hold each record and need no lookup for it
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(40..))]
     nodes: u16,
     #[command(flatten)]
     selection: Selection,
@@ -97,12 +97,15 @@ struct Figures {
 /// Runs the scenario.
 pub fn run(setup: Setup, options: &Options) -> Outcomes {
     let nodes = options.nodes.into();
+    let others = [kad::DEFAULT, kad::EAGER, kad::LAZY];
+    options.selection.check(&others.map(|it| it.name))?;
+
     let mut sides = Vec::new();
     if options.selection.includes(OWN) {
         let scenario = async { measure(OWN, setup, start_overlay(setup, nodes).await?).await };
         sides.push(Side { name: OWN, is_rival: false, figures: simulate(setup.seed, scenario)? });
     }
-    for settings in [kad::DEFAULT, kad::EAGER, kad::LAZY] {
+    for settings in others {
         let name = settings.name;
         if options.selection.includes(name) {
             let scenario =

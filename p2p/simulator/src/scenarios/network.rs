@@ -40,18 +40,23 @@ pub struct Setup {
     /// Chooses places, keys, faults and all randomness of the nodes
     #[arg(long, global = true, default_value_t = 1)]
     pub seed: u64,
-    /// Rate of each node's line in each direction, in Mbit/s
+    /// Rate of each node's line in each direction, in whole Mbit/s
     #[arg(long, global = true, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     pub mbit: u32,
-    /// Packets that each line loses, in percent
-    #[arg(long, global = true, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=100))]
-    pub loss: u8,
+    /// Packets that are lost on their way, in percent, such as 0.5
+    #[arg(long, global = true, default_value_t = 0.0, value_parser = parse_percent)]
+    pub loss: f64,
+}
+
+fn parse_percent(text: &str) -> Result<f64, &'static str> {
+    let percent = text.parse().ok().filter(|it| (0.0..=100.0).contains(it));
+    percent.ok_or("not a number from 0 to 100")
 }
 
 impl Setup {
     /// Adds a host. With the same seed, each network gets the same places.
     pub(super) fn add_host(self) -> Host {
-        let line = Line { mbit: self.mbit, queue: QUEUE, loss: f64::from(self.loss) / 100.0 };
+        let line = Line { mbit: self.mbit, queue: QUEUE, loss: self.loss / 100.0 };
         kernel().internet.add_host(line)
     }
 

@@ -1,6 +1,9 @@
 //! The results of the networks that a scenario compares.
 
-use nsn_testnet::bench::{report::Outcome, stats::rounded};
+use nsn_testnet::bench::{
+    report::{Failure, Outcome},
+    stats::rounded,
+};
 use serde_json::{Map, Value};
 
 /// The name of the overlay's side.
@@ -15,6 +18,16 @@ pub(super) struct Selection {
 }
 
 impl Selection {
+    /// Fails for a name that is neither the overlay's nor among `others`.
+    pub(super) fn check(&self, others: &[&str]) -> Result<(), Failure> {
+        match self.only.iter().find(|name| *name != OWN && !others.contains(&name.as_str())) {
+            Some(name) => {
+                Err(format!("--only takes {OWN}, {}, but not {name:?}", others.join(", ")).into())
+            }
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn includes(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|it| it == name)
     }

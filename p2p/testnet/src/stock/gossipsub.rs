@@ -17,6 +17,9 @@ use libp2p::{
 use nsn_p2p::gossip::Topic;
 use tokio::sync::mpsc;
 
+/// Longest frame in bytes. It fits the overlay's largest payload.
+const MAX_FRAME: usize = 17 << 20;
+
 /// What an application chooses beside the mesh.
 #[derive(Clone, Copy)]
 pub struct Settings {
@@ -73,7 +76,10 @@ impl Node {
 
 fn build(settings: Settings) -> Result<Swarm<Behaviour>, Failure> {
     let keypair = Keypair::generate_ed25519();
-    let config = ConfigBuilder::default().flood_publish(settings.flood_publish).build()?;
+    let config = ConfigBuilder::default()
+        .flood_publish(settings.flood_publish)
+        .max_transmit_size(MAX_FRAME)
+        .build()?;
     let mut behaviour = Behaviour::new(MessageAuthenticity::Signed(keypair.clone()), config)?;
 
     // The default penalties are for peers at different addresses, and for topics with far more messages.
