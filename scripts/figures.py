@@ -28,6 +28,8 @@ OTHERS = {
     "stock": "stock {}",
     "stock_lean": "{} with 12 peers",
     "stock_eager": "tuned {}",
+    "stock_near": "{} with a near peer",
+    "stock_lazy": "tuned {} with `V1Lazy`",
     "kubo": "Kubo",
     "kubo_quic": "Kubo over QUIC",
     "kubo_tcp": "Kubo over TCP",
@@ -38,7 +40,8 @@ OTHERS = {
     "nginx_bbr_whole": "nginx without slices",
     "without_services": "without services",
 }
-LIBRARIES = {"overlay": "gossipsub", "dht": "libp2p-kad"}
+# The library of each prefix of a result's name.
+LIBRARIES = {"overlay.": "gossipsub", "sim.gossip.": "gossipsub", "dht.": "libp2p-kad", "sim.lookups.": "libp2p-kad"}
 
 
 @dataclass(frozen=True)
@@ -52,23 +55,25 @@ class Row:
 
 COMPARISONS = [
     Row(
-        "overlay.versus.quic.bytes",
-        "gossip of ten 256-byte messages a second among 100 nodes, over QUIC: bytes for a delivery",
+        "sim.gossip.p99",
+        "gossip, simulated: delay of ten 256-byte messages a second among 1,000 nodes, p99",
+        "{:.3f} s",
         is_in_readme=True,
     ),
-    Row("overlay.versus.quic.p99", "its delay, p99", "{:.2f} s", is_in_readme=True),
-    Row("overlay.versus.quic.lost", "its lost deliveries"),
-    Row("overlay.versus.tcp.bytes", "the same over TCP: bytes for a delivery"),
-    Row("overlay.versus.tcp.p99", "its delay, p99", "{:.2f} s"),
-    Row("overlay.versus.tcp.lost", "its lost deliveries"),
-    Row(
-        "dht.versus.silent.present",
-        "directory: a lookup among 100 nodes of which 25 are silent, p95",
-        "{:,.0f} ms",
-        is_in_readme=True,
-    ),
-    Row("dht.versus.silent.found", "the share of keys that it finds", "{:.2f}"),
-    Row("dht.versus.silent.absent", "a lookup for a key without a provider, p95", "{:,.0f} ms"),
+    Row("sim.gossip.bytes", "its bytes for a delivery", is_in_readme=True),
+    Row("sim.gossip.lost", "its lost deliveries"),
+    Row("sim.gossip.p99_near", "its p99, if the other side is given near peers", "{:.3f} s"),
+    Row("sim.burst.p99", "simulated: 1,000 messages a second among 100 nodes, p99 in seconds", "{:.3f}"),
+    Row("sim.burst.lost", "its lost deliveries"),
+    Row("overlay.versus.quic.cpu", "CPU time for a delivery among 100 nodes, in real time", "{:,.0f} us"),
+    Row("overlay.versus.tcp.cpu", "the same over TCP", "{:,.0f} us"),
+    Row("sim.lookups.p95", "directory, simulated: a lookup among 200 nodes, p95", "{:.2f} s", is_in_readme=True),
+    Row("sim.lookups.silent_p95", "the same while 50 of them are silent", "{:.2f} s", is_in_readme=True),
+    Row("sim.lookups.unfound", "keys that it does not find"),
+    Row("sim.lookups.bytes", "its bytes for a lookup, with all other traffic of that time"),
+    Row("sim.lookups.absent_p95", "a lookup among silent nodes for a key without a provider, p95", "{:.2f} s"),
+    Row("sim.lookups.p95_lazy", "a lookup, p95, if the other side saves a round trip too", "{:.2f} s"),
+    Row("sim.lookups.silent_p95_lazy", "the same while 50 nodes are silent", "{:.2f} s"),
     Row("dht.versus.provide", "requests of lookups to provide 10,000 keys to 100 nodes", is_in_readme=True),
     Row("nat.versus.direct", "NAT traversal: direct paths in 16 pairs of NATs, 100 ms apart", is_in_readme=True),
     Row("nat.versus.arrived", "pairs in which 1 MiB arrives"),
@@ -122,12 +127,14 @@ OWN_RESULTS = [
 def side_cells(row: Row, result: Result) -> list[str]:
     """The figures of this node and of the best other side. Both are empty if no program is compared."""
     detail = result["detail"]
-    if OWN not in detail:
+    others = [side for side in detail if side not in (OWN, "runs")]
+    if OWN not in detail or not others:
         return ["", ""]
 
     choose = max if result["better"] == "higher" else min
-    best = choose((side for side in detail if side not in (OWN, "runs")), key=detail.get)
-    name = OTHERS[best].format(LIBRARIES.get(row.bench.split(".")[0]))
+    best = choose(others, key=detail.get)
+    library = next((name for prefix, name in LIBRARIES.items() if row.bench.startswith(prefix)), "")
+    name = OTHERS[best].format(library)
     return [row.figure.format(detail[OWN]), f"{name}: {row.figure.format(detail[best])}"]
 
 
@@ -185,7 +192,7 @@ def main() -> None:
 
     lines = (ROOT / "docs/results.jsonl").read_text(encoding="utf-8").splitlines()
     results = {result["bench"]: result for result in map(json.loads, lines)}
-    single = [name for name, result in results.items() if ".versus." in name and "spread" not in result]
+    single = [row.bench for row in COMPARISONS if row.bench in results and "spread" not in results[row.bench]]
     if single:
         sys.exit(f"docs/results.jsonl has only one run of {', '.join(single)}; repeat it with --runs 3")
 
