@@ -120,6 +120,15 @@ struct Peer {
     retry: Option<(Instant, u32)>,
 }
 
+impl Peer {
+    /// Whether nothing is known that could help a later dial or its diagnosis.
+    fn is_blank(&self) -> bool {
+        let has_addresses =
+            !self.circuits.is_empty() || !self.direct.is_empty() || !self.dialled_tcp.is_empty();
+        !has_addresses && self.history.is_empty() && self.quic_failed.is_none()
+    }
+}
+
 /// State of attempts, connections and known peers.
 pub(crate) struct Paths {
     config: Config,

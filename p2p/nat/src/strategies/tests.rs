@@ -75,6 +75,23 @@ fn relay_that_timed_out_is_tried_last() {
 }
 
 #[test]
+fn visitors_without_an_address_displace_no_known_peer() {
+    let mut paths = paths(|config| config.max_peers = 2);
+    let now = Instant::now();
+    paths.learn(&hint([circuit(2)]), true);
+
+    let origin = ConnectionOrigin { relayed: false, inbound: true, is_udp: true };
+    for visitor in 3..9 {
+        let connection = id(visitor.into());
+        paths.on_established(connection, peer(visitor), origin, now);
+        paths.on_identified(connection);
+        paths.on_closed(connection, CloseCause::Remote, now);
+    }
+
+    assert_eq!(paths.circuits(&peer(1)), [circuit(2)]);
+}
+
+#[test]
 fn relays_start_later_and_one_by_one() {
     let (mut paths, now) = (paths(|_| {}), Instant::now());
     paths.begin_dial(id(1), peer(1));

@@ -116,6 +116,9 @@ impl Paths {
         let best = self.best(&closed.peer);
         if let Some(entry) = self.peers.peek_mut(&closed.peer) {
             match best {
+                // Browsers and searches for duplicate keys come with a new key each time. They would displace
+                // the peers that are worth remembering.
+                None if entry.is_blank() => drop(self.peers.pop(&closed.peer)),
                 None => entry.retry = None,
                 // A better connection existed only briefly, for example a dial-back.
                 Some(method) if method.is_forwarded() => {
