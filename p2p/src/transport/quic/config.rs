@@ -18,7 +18,8 @@ use std::{
 /// Maximum number of concurrent streams that a peer may open, as in libp2p-quic.
 pub(super) const MAX_STREAMS: u32 = 256;
 
-/// The limit until the peer has opened half as many. quinn reserves 90 bytes for each stream that it allows.
+/// The limit until the peer has half as many open at once. quinn reserves 90 bytes for each stream that it allows.
+/// It also keeps the buffers of ended streams for as many, so that each takes 450 bytes after some hours.
 pub(super) const FIRST_STREAMS: u32 = 48;
 
 /// Flow control in bytes: unread data of one stream, unread data of a connection, and sent data

@@ -407,6 +407,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn streams_in_sequence_do_not_raise_the_limit() {
+        let (mut first, ..) = listening(1).await;
+        let (mut second, _, second_addr) = listening(2).await;
+        let dialled = first.dial(second_addr, opts(Role::Dialer)).unwrap();
+        let (near, mut far) = join(dialled, accept(&mut second)).await;
+        let (_, mut near) = near.unwrap();
+        for _ in 0..2 * config::FIRST_STREAMS {
+            tokio::time::timeout(LIMIT, open_stream(&mut near)).await.unwrap();
+            poll_fn(|cx| Pin::new(&mut far).poll_inbound(cx)).await.unwrap();
+        }
+
+        let mut open = Vec::new();
+        let wait = Duration::from_millis(200);
+        while let Ok(stream) = tokio::time::timeout(wait, open_stream(&mut near)).await {
+            open.push(stream);
+        }
+        assert!(open.len() <= config::FIRST_STREAMS as usize, "{} streams", open.len());
+    }
+
+    #[tokio::test]
     async fn silent_peer_times_out_and_busy_one_stays() {
         let response_timeout = Duration::from_millis(400);
         let mut limits = limits();

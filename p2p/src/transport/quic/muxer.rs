@@ -11,6 +11,7 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -28,12 +29,21 @@ pub(in crate::transport) struct Muxer {
     response_timeout: Duration,
     /// `None` while no response is expected.
     liveness: Option<LivenessCheck>,
+    /// Counts the streams that the peer has open: each holds a clone.
+    accepted: Arc<()>,
 }
 
 impl Muxer {
     pub(super) fn new(connection: Connection, response_timeout: Duration) -> Self {
-        let (inbound, outbound, closing, liveness) = (None, None, None, None);
-        Self { connection, inbound, outbound, closing, response_timeout, liveness }
+        Self {
+            connection,
+            inbound: None,
+            outbound: None,
+            closing: None,
+            response_timeout,
+            liveness: None,
+            accepted: Arc::default(),
+        }
     }
 }
 
@@ -45,7 +55,7 @@ fn poll_opening(
     let opened = ready!(pending.get_or_insert_with(open).poll_unpin(cx));
     *pending = None;
     let (send, recv) = opened?;
-    Poll::Ready(Ok(Stream { send, recv }))
+    Poll::Ready(Ok(Stream { send, recv, _accepted: None }))
 }
 
 impl StreamMuxer for Muxer {
@@ -53,16 +63,16 @@ impl StreamMuxer for Muxer {
     type Error = Error;
 
     fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Stream, Error>> {
-        let Self { connection, inbound, .. } = &mut *self;
+        let Self { connection, inbound, accepted, .. } = &mut *self;
         let begin = || {
             let connection = connection.clone();
             async move { connection.accept_bi().await }.boxed()
         };
         let stream = ready!(poll_opening(inbound, begin, cx))?;
-        if stream.recv.id().index() == u64::from(FIRST_STREAMS / 2) {
+        if Arc::strong_count(accepted) == FIRST_STREAMS as usize / 2 {
             connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
         }
-        Poll::Ready(Ok(stream))
+        Poll::Ready(Ok(Stream { _accepted: Some(Arc::clone(accepted)), ..stream }))
     }
 
     fn poll_outbound(
@@ -123,6 +133,7 @@ impl StreamMuxer for Muxer {
 pub(in crate::transport) struct Stream {
     send: SendStream,
     recv: RecvStream,
+    _accepted: Option<Arc<()>>,
 }
 
 impl AsyncRead for Stream {
