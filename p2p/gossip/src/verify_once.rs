@@ -1,8 +1,8 @@
 //! Spares gossipsub the verification of copies that it has verified before.
 //!
-//! gossipsub verifies the signature of each copy while it decodes it, before it looks for duplicates. That is half
-//! the CPU time of a delivery. So its decoder is wrapped: of a frame whose bytes have passed before, it does not see
-//! the signature, which is put back afterwards. Any other frame is decoded as it is.
+//! gossipsub verifies the signature of each copy while it decodes it, before it looks for duplicates. That is a quarter
+//! of its CPU time. So its decoder is wrapped: of a frame whose bytes have passed before, it does not see the
+//! signature, which is put back afterwards. Any other frame is decoded as it is.
 
 use crate::instrumented::InnerEvent;
 use asynchronous_codec::{BytesMut, Decoder};

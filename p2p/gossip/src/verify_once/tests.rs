@@ -16,7 +16,8 @@ fn stock_decoder() -> impl Decoder<Item = InnerEvent> {
     let config = config.validation_mode(ValidationMode::Permissive).build().unwrap();
     let mut behaviour: gossipsub::Behaviour =
         gossipsub::Behaviour::new(MessageAuthenticity::RandomAuthor, config).unwrap();
-    let (id, addr) = (ConnectionId::new_unchecked(0), crate::Multiaddr::empty());
+    let id = ConnectionId::new_unchecked(0);
+    let addr = crate::Multiaddr::empty();
     let handler =
         behaviour.handle_established_inbound_connection(id, crate::PeerId::random(), &addr, &addr);
 

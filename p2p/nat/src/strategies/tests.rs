@@ -80,7 +80,7 @@ fn visitors_without_an_address_displace_no_known_peer() {
     let now = Instant::now();
     paths.learn(&hint([circuit(2)]), true);
 
-    let origin = ConnectionOrigin { relayed: false, inbound: true, is_udp: true };
+    let origin = ConnectionOrigin { is_udp: true, ..ACCEPTED };
     for visitor in 3..9 {
         let connection = id(visitor.into());
         paths.on_established(connection, peer(visitor), origin, now);
