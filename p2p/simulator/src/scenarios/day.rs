@@ -31,6 +31,9 @@ const RESTART_EVERY: usize = 300;
 /// One of so many nodes restarts at times. The others run all the time, since a restart would hide their growth.
 const RESTARTING_ONE_IN: usize = 3;
 
+/// Hours in which tables and buffers may still fill.
+const FIRST_HOURS: usize = 2;
+
 const PAYLOAD: [u8; 256] = [0; 256];
 
 /// Options of the scenario.
@@ -125,8 +128,7 @@ pub fn run(setup: Setup, options: &Options) -> Outcomes {
     let hours = simulate(setup.seed, measure(setup, options))?;
     let growth = |bench, unit, read: fn(&Usage) -> usize| {
         let values: Vec<_> = hours.iter().map(read).collect();
-        let growth = real(values[values.len() - 1] as u64) - real(values[2] as u64);
-        let value = rounded(growth / f64::from(options.nodes));
+        let value = rounded(slope(&values[FIRST_HOURS..]) / f64::from(options.nodes));
         Outcome {
             bench,
             value,
@@ -137,10 +139,19 @@ pub fn run(setup: Setup, options: &Options) -> Outcomes {
         }
     };
     Ok(vec![
-        growth("sim.day.memory", "KiB a node more than in the third hour", |it| it.bytes >> 10),
-        growth("sim.day.tasks", "tasks a node more than in the third hour", |it| it.tasks),
-        growth("sim.day.sockets", "sockets a node more than in the third hour", |it| it.sockets),
+        growth("sim.day.memory", "KiB a node and hour", |it| it.bytes >> 10),
+        growth("sim.day.tasks", "tasks a node and hour", |it| it.tasks),
+        growth("sim.day.sockets", "sockets a node and hour", |it| it.sockets),
     ])
+}
+
+/// The growth from one value to the next, by least squares. A single hour says little, since each open connection
+/// adds some hundred KiB.
+fn slope(values: &[usize]) -> f64 {
+    let middle = real(values.len() as u64 - 1) / 2.0;
+    let offsets = (0..values.len() as u64).map(|index| real(index) - middle);
+    let weighted = offsets.clone().zip(values).map(|(offset, value)| offset * real(*value as u64));
+    weighted.sum::<f64>() / offsets.map(|offset| offset * offset).sum::<f64>()
 }
 
 async fn measure(setup: Setup, options: &Options) -> Result<Vec<Usage>, Failure> {
@@ -172,6 +183,19 @@ async fn measure(setup: Setup, options: &Options) -> Result<Vec<Usage>, Failure>
         Network { failed_messages, failed_lookups, .. } => {
             Err(format!("{failed_messages} messages and {failed_lookups} lookups have failed")
                 .into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slope_shows_a_trend_and_ignores_a_level_series() {
+        for (values, wanted) in [([10, 13, 16, 19], 3.0), ([9, 7, 5, 3], -2.0), ([5, 9, 9, 5], 0.0)]
+        {
+            assert!((slope(&values) - wanted).abs() < f64::EPSILON, "{values:?}");
         }
     }
 }
