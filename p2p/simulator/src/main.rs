@@ -12,13 +12,18 @@ use nsn_simulator::{
 use nsn_testnet::bench::report::Failure;
 use std::{
     fmt,
-    io::{Write as _, stderr},
+    io::{IsTerminal as _, Write as _, stderr},
+    panic::resume_unwind,
     process::ExitCode,
+    thread,
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Bytes of the stack on which all hosts run.
+const STACK: usize = 8 << 20;
 
 /// Runs the overlay, and stock libp2p beside it, on a simulated internet in virtual time. RUST_LOG shows the nodes' logs.
 #[derive(Parser)]
@@ -60,6 +65,7 @@ fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
         .with_env_filter(filter)
         .with_timer(prefix)
         .with_writer(stderr)
+        .with_ansi(stderr().is_terminal())
         .try_init()?;
 
     let outcomes = match scenario {
@@ -73,7 +79,11 @@ fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    let Err(error) = run(Arguments::parse()) else { return ExitCode::SUCCESS };
+    let arguments = Arguments::parse();
+    // Addresses on the stack seed some hash maps. Those of the first thread depend on the environment's length.
+    let simulation = thread::Builder::new().stack_size(STACK).spawn(|| run(arguments));
+    let result = simulation.expect("a second thread").join().unwrap_or_else(|it| resume_unwind(it));
+    let Err(error) = result else { return ExitCode::SUCCESS };
     let _ = writeln!(stderr(), "error: {error}");
     ExitCode::FAILURE
 }

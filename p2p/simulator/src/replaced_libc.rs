@@ -104,6 +104,8 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, result: *mut timespec) -
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             clock::WALL_CLOCK_OFFSET + clock::read()
         }
+        // Only jemalloc reads this one. How often depends on logs and file names, so it must take no time.
+        libc::CLOCK_MONOTONIC_COARSE => clock::now(),
         _ => clock::read(),
     };
     let time =
