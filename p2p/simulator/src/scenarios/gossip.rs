@@ -24,6 +24,7 @@ use nsn_testnet::{
 };
 use rand::{Rng, seq::IndexedRandom};
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
@@ -52,7 +53,7 @@ pub struct Options {
     /// Messages a second, of all nodes together; a whole number
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Bytes of each payload, at most 16 MiB
+    /// Bytes of each payload: at most 1 MiB, or 16 MiB with --topic video
     #[arg(long, default_value_t = 256, value_parser = RangedU64ValueParser::<usize>::new().range(..=16 << 20))]
     size: usize,
     /// The topic [default: each in turn]
@@ -62,13 +63,31 @@ pub struct Options {
     selection: Selection,
 }
 
-/// The delay of each delivery, in seconds.
+/// A message at one of its readers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Delivery {
+    reader: Host,
+    /// It names the message, since no two readings of the clock are equal.
+    published: Duration,
+}
+
+/// The delay of each delivery. A copy that comes after gossipsub has forgotten the message does not count again.
 #[derive(Clone, Default)]
-struct Delays(Arc<Mutex<Vec<f64>>>);
+struct Delays(Arc<Mutex<BTreeMap<Delivery, Duration>>>);
 
 impl Delays {
-    fn record(&self, payload: &[u8]) {
-        lock(&self.0).extend(since_stamp(payload, unix_now()).map(|delay| delay.as_secs_f64()));
+    fn record(&self, reader: Host, payload: &[u8]) {
+        let now = unix_now();
+        if let Some(delay) = since_stamp(payload, now) {
+            lock(&self.0).entry(Delivery { reader, published: now - delay }).or_insert(delay);
+        }
+    }
+
+    /// All delays in seconds. Each lost one of the `expected` counts as [`DRAIN`], so that losing is never faster.
+    fn secs(&self, expected: usize) -> Vec<f64> {
+        let mut secs: Vec<_> = lock(&self.0).values().map(Duration::as_secs_f64).collect();
+        secs.resize(expected, DRAIN.as_secs_f64());
+        secs
     }
 
     fn count(&self) -> u64 {
@@ -142,10 +161,11 @@ async fn on_overlay(setup: Setup, options: &Options) -> Result<Figures, Failure>
             let mut subscription = member.node.overlay.gossip.subscribe(topic)?;
             let delays = delays.clone();
             let own = member.node.peer_id();
+            let reader = member.process.host();
             member.process.spawn(async move {
                 while let Some(message) = subscription.recv().await {
                     if message.author != own {
-                        delays.record(&message.payload);
+                        delays.record(reader, &message.payload);
                     }
                 }
             });
@@ -175,9 +195,10 @@ async fn on_stock(setup: Setup, options: &Options, settings: Settings) -> Result
     let processes: Vec<_> = hosts.iter().copied().map(Process::start).collect();
     let mut nodes = Vec::new();
     for process in &processes {
-        let address = address_of(process.host()).to_string();
+        let reader = process.host();
+        let address = address_of(reader).to_string();
         let delays = delays.clone();
-        let deliver = move |payload: &[u8]| delays.record(payload);
+        let deliver = move |payload: &[u8]| delays.record(reader, payload);
         let start = async move { gossipsub::Node::start(settings, &address, deliver).await };
         nodes.push(process.spawn(start).await??);
     }
@@ -230,7 +251,7 @@ async fn carry(
 
     let bytes = kernel().internet.traffic().bytes - bytes_before;
     let lost = expected.saturating_sub(delays.count());
-    let mut delays = lock(&delays.0);
+    let mut delays = delays.secs(direct.len());
     Ok(Figures {
         median_secs: quantile(&mut delays, 0.5),
         p99_secs: quantile(&mut delays, 0.99),
@@ -238,4 +259,20 @@ async fn carry(
         bytes: real(bytes) / real(expected),
         lost: real(lost),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_copy_does_not_hide_a_lost_delivery() {
+        let delays = Delays::default();
+        let payload = stamped(unix_now(), 0);
+        delays.record(Host(1), &payload);
+        delays.record(Host(1), &payload);
+
+        assert_eq!(delays.count(), 1);
+        assert_eq!(delays.secs(2)[1..], [DRAIN.as_secs_f64()]);
+    }
 }

@@ -177,6 +177,9 @@ async fn measure(name: &str, setup: Setup, mut peers: Vec<Peer>) -> Result<Figur
     .await?;
     sleep(REST).await;
     let sound = look_up(0..KEYS, &peers, rng).await;
+    if sound.unfound > real((KEYS * SEEKERS / 2) as u64) {
+        return Err(format!("{name} has not found most keys, so its times mean nothing").into());
+    }
 
     sleep(REST).await;
     silent.iter().for_each(|peer| kernel().internet.silence(peer.process.host()));

@@ -51,7 +51,8 @@ pub(super) struct Figure<T> {
 impl<T> Figure<T> {
     /// The figure of the first side, with those of the rivals as detail.
     pub(super) fn outcome(&self, sides: &[Side<T>], target: Option<f64>) -> Outcome {
-        let compared = sides.iter().filter(|side| side.name == OWN || side.is_rival);
+        let rivals = sides.iter().skip(1).filter(|side| side.is_rival);
+        let compared = sides.first().into_iter().chain(rivals);
         let value = sides.first().map_or(f64::NAN, |side| (self.read)(&side.figures));
         Outcome {
             bench: self.bench,
