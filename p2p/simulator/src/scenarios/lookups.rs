@@ -56,6 +56,14 @@ struct Peer {
     node: Directory,
 }
 
+/// The nodes of one side.
+struct Network {
+    peers: Vec<Peer>,
+    /// A further node without `V1Lazy`, which provides all keys in the others' place. With it, libp2p-kad drops the
+    /// stream of an announcement before the peer has confirmed the protocol, and most records are lost.
+    sole_provider: Option<Peer>,
+}
+
 enum Directory {
     Own(Box<nsn_testnet::Node>),
     Stock(kad::Node),
@@ -133,17 +141,18 @@ pub fn run(setup: Setup, options: &Options) -> Outcomes {
     Ok(outcomes)
 }
 
-async fn start_overlay(setup: Setup, nodes: usize) -> Result<Vec<Peer>, Failure> {
+async fn start_overlay(setup: Setup, nodes: usize) -> Result<Network, Failure> {
     let members = start_all(&Installation::network(setup, nodes)?).await?.into_iter();
-    Ok(members
-        .map(|it| Peer { process: it.process, node: Directory::Own(Box::new(it.node)) })
-        .collect())
+    let peers =
+        members.map(|it| Peer { process: it.process, node: Directory::Own(Box::new(it.node)) });
+    Ok(Network { peers: peers.collect(), sole_provider: None })
 }
 
-async fn start_stock(setup: Setup, nodes: usize, settings: Settings) -> Result<Vec<Peer>, Failure> {
+async fn start_stock(setup: Setup, nodes: usize, settings: Settings) -> Result<Network, Failure> {
+    let of_provider = (settings.name == kad::LAZY.name).then_some(kad::EAGER);
     let mut bootnode = None;
     let mut started = Vec::new();
-    for _ in 0..nodes {
+    for settings in std::iter::repeat_n(settings, nodes).chain(of_provider) {
         let process = Process::start(setup.add_host());
         let address = address_of(process.host()).to_string();
         let known = bootnode.clone();
@@ -158,18 +167,21 @@ async fn start_stock(setup: Setup, nodes: usize, settings: Settings) -> Result<V
     // Each has filled its table by itself. The early ones do it again, as they would within five minutes.
     join_all(started.iter().map(|(_, node)| node.run(Query::Bootstrap))).await;
     sleep(SETTLE).await;
-    Ok(started
-        .into_iter()
-        .map(|(process, node)| Peer { process, node: Directory::Stock(node) })
-        .collect())
+
+    let as_peer = |(process, node)| Peer { process, node: Directory::Stock(node) };
+    let mut peers: Vec<_> = started.into_iter().map(as_peer).collect();
+    let sole_provider = peers.split_off(nodes).pop();
+    Ok(Network { peers, sole_provider })
 }
 
-async fn measure(name: &str, setup: Setup, mut peers: Vec<Peer>) -> Result<Figures, Failure> {
+async fn measure(name: &str, setup: Setup, network: Network) -> Result<Figures, Failure> {
+    let Network { mut peers, sole_provider } = network;
     let rng = &mut setup.rng();
     peers.shuffle(rng);
     let (silent, answering) = peers.split_at(peers.len() / SILENT_ONE_IN);
 
-    let providers = (0..KEYS).zip(answering.iter().cycle());
+    let providers = sole_provider.as_ref().map_or(answering, std::slice::from_ref);
+    let providers = (0..KEYS).zip(providers.iter().cycle());
     try_join_all((0..).zip(providers).map(|(turn, (key, peer))| async move {
         sleep(GAP * turn).await;
         peer.node.provide(key).await
