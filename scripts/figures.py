@@ -70,7 +70,6 @@ COMPARISONS = [
     Row("sim.lookups.p95", "directory, simulated: a lookup among 200 nodes, p95", "{:.2f} s", is_in_readme=True),
     Row("sim.lookups.silent_p95", "the same while 50 of them are silent", "{:.2f} s", is_in_readme=True),
     Row("sim.lookups.unfound", "keys that it does not find"),
-    Row("sim.lookups.bytes", "its bytes for a lookup, with all other traffic of that time"),
     Row("sim.lookups.absent_p95", "a lookup among silent nodes for a key without a provider, p95", "{:.2f} s"),
     Row("sim.lookups.p95_lazy", "a lookup, p95, if the other side saves a round trip too", "{:.2f} s"),
     Row("sim.lookups.silent_p95_lazy", "the same while 50 nodes are silent", "{:.2f} s"),
