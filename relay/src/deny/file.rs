@@ -15,6 +15,9 @@ use std::{
 /// Maximum size of a file in bytes: a million ids.
 const MAX_LEN: u64 = 70_000_000;
 
+/// Number of characters after which an appended comment is cut. Each later change reads the whole file again.
+const MAX_COMMENT: usize = 4096;
+
 /// Public key of an account on the chain.
 pub(crate) type Account = [u8; 32];
 
@@ -219,7 +222,9 @@ pub(super) fn append(
     }
     // The last line may have no end.
     let begin = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    let comment = comment.replace(char::is_control, " ");
+    let kept: String = comment.chars().take(MAX_COMMENT).collect();
+    let mark = if kept.len() < comment.len() { "..." } else { "" };
+    let comment = kept.replace(char::is_control, " ") + mark;
     let mut file = fs::OpenOptions::new().append(true).open(path)?;
     file.write_all(&text_file::encode_like(&bytes, &format!("{begin}{entry}  # {comment}\n")))?;
     file.sync_all()
@@ -299,6 +304,15 @@ mod tests {
             prop_assert_eq!(Entries::parse(&text, account).unwrap().0, expected);
             prop_assert_eq!(text.lines().filter(|line| line.starts_with('C')).count(), 1);
         }
+    }
+
+    #[test]
+    fn long_comment_is_cut() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        append(file.path(), "C", &"ä".repeat(MAX_COMMENT + 1), account).unwrap();
+
+        let line = format!("C  # {}...\n", "ä".repeat(MAX_COMMENT));
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), line);
     }
 
     #[test]
