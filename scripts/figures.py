@@ -65,7 +65,7 @@ COMPARISONS = [
     Row("sim.gossip.p99_near", "its p99, if the other side is given near peers", "{:.3f} s"),
     Row("sim.burst.p99", "simulated: 1,000 messages a second among 100 nodes, p99 in seconds", "{:.3f}"),
     Row("sim.burst.lost", "its lost deliveries"),
-    Row("overlay.versus.quic.cpu", "CPU time for a delivery among 100 nodes, in real time", "{:,.0f} us"),
+    Row("overlay.versus.quic.cpu", "CPU time for a delivery among 100 nodes, over QUIC", "{:,.0f} us"),
     Row("overlay.versus.tcp.cpu", "the same over TCP", "{:,.0f} us"),
     Row("sim.lookups.p95", "directory, simulated: a lookup among 200 nodes, p95", "{:.2f} s", is_in_readme=True),
     Row("sim.lookups.silent_p95", "the same while 50 of them are silent", "{:.2f} s", is_in_readme=True),
