@@ -5,7 +5,9 @@
 /// # Errors
 /// Unless it has 1 to `limit` characters of a-z, 0-9 and -.
 pub fn check_name(name: &str, limit: usize) -> Result<(), String> {
-    if let Some(wrong) = name.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+    // A longer name is refused below, so its end need not be read.
+    let mut within_limit = name.chars().take(limit + 1);
+    if let Some(wrong) = within_limit.find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
         return Err(format!("the name contains {wrong:?}: use only a-z, 0-9 and -"));
     }
     check_line("name", name, limit)
@@ -30,7 +32,7 @@ pub fn check_line(subject: &str, line: &str, limit: usize) -> Result<(), String>
 /// # Errors
 /// If they have a control character other than a line break, or more than `limit` bytes.
 pub fn check_lines(subject: &str, lines: &str, limit: usize) -> Result<(), String> {
-    if let Some(wrong) = lines.chars().find(|c| c.is_control() && *c != '\n') {
+    if let Some(wrong) = lines.chars().take(limit + 1).find(|c| c.is_control() && *c != '\n') {
         return Err(format!("the {subject} contains the control character {wrong:?}: remove it"));
     }
 
