@@ -31,7 +31,7 @@ use crate::harness::{Node, Setup, VALIDATOR};
 const MAX_CPU: Duration = Duration::from_millis(50);
 
 /// Number of times that a request is sent while it exceeds that. The node makes blocks meanwhile, which count too.
-const ATTEMPTS: usize = 4;
+const ATTEMPTS: usize = 20;
 
 /// Time for an answer on a busy machine. Decoding 1 MB of base58 takes minutes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
