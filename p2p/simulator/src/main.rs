@@ -81,8 +81,10 @@ fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     // Addresses on the stack seed some hash maps. Those of the first thread depend on the environment's length.
-    let simulation = thread::Builder::new().stack_size(STACK).spawn(|| run(arguments));
-    let result = simulation.expect("a second thread").join().unwrap_or_else(|it| resume_unwind(it));
+    let result = match thread::Builder::new().stack_size(STACK).spawn(|| run(arguments)) {
+        Ok(simulation) => simulation.join().unwrap_or_else(|panic| resume_unwind(panic)),
+        Err(error) => Err(error.into()),
+    };
     let Err(error) = result else { return ExitCode::SUCCESS };
     let _ = writeln!(stderr(), "error: {error}");
     ExitCode::FAILURE

@@ -388,13 +388,24 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn peer_opens_the_maximum_of_streams_and_no_more() {
+    /// Both ends of a connection, and the transports that must outlive it.
+    struct Connected {
+        near: Muxer,
+        far: Muxer,
+        _transports: [Quic; 2],
+    }
+
+    async fn connected() -> Connected {
         let (mut first, ..) = listening(1).await;
         let (mut second, _, second_addr) = listening(2).await;
         let dialled = first.dial(second_addr, opts(Role::Dialer)).unwrap();
-        let (near, mut far) = join(dialled, accept(&mut second)).await;
-        let (_, mut near) = near.unwrap();
+        let (near, far) = join(dialled, accept(&mut second)).await;
+        Connected { near: near.unwrap().1, far, _transports: [first, second] }
+    }
+
+    #[tokio::test]
+    async fn peer_opens_the_maximum_of_streams_and_no_more() {
+        let Connected { mut near, mut far, _transports } = connected().await;
 
         let mut open = Vec::new();
         for _ in 0..config::MAX_STREAMS {
@@ -408,11 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn streams_in_sequence_do_not_raise_the_limit() {
-        let (mut first, ..) = listening(1).await;
-        let (mut second, _, second_addr) = listening(2).await;
-        let dialled = first.dial(second_addr, opts(Role::Dialer)).unwrap();
-        let (near, mut far) = join(dialled, accept(&mut second)).await;
-        let (_, mut near) = near.unwrap();
+        let Connected { mut near, mut far, _transports } = connected().await;
         for _ in 0..2 * config::FIRST_STREAMS {
             tokio::time::timeout(LIMIT, open_stream(&mut near)).await.unwrap();
             poll_fn(|cx| Pin::new(&mut far).poll_inbound(cx)).await.unwrap();
