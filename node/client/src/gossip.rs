@@ -40,10 +40,14 @@ pub enum Command {
     Follow(Follow),
 }
 
+fn topic_help() -> String {
+    format!("The topic: {}", Topic::labels())
+}
+
 /// `gossip publish`.
 #[derive(Debug, Args)]
 pub struct Publish {
-    /// The topic: recipes, attestations, challenges, tasks, bft or video.
+    #[arg(help = topic_help())]
     topic: Topic,
     /// The payload. Begin it with the name of your application, such as `chat/`.
     message: String,
@@ -61,7 +65,7 @@ pub struct Publish {
 /// `gossip follow`.
 #[derive(Debug, Args)]
 pub struct Follow {
-    /// The topic: recipes, attestations, challenges, tasks, bft or video.
+    #[arg(help = topic_help())]
     topic: Topic,
     /// Print only the messages that begin with this text.
     #[arg(long, value_name = "TEXT")]

@@ -46,6 +46,8 @@ impl MeshRefusal {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topics(u8);
 
+const _: () = assert!(Topic::ALL.len() <= u8::BITS as usize, "each topic needs a bit");
+
 impl Topics {
     fn bit(topic: Topic) -> u8 {
         1 << topic as u8

@@ -271,7 +271,7 @@ impl<T> Outbox<T> {
             }
         }
 
-        let allowed_from = self.validator_from.filter(|_| topic == Topic::Bft);
+        let allowed_from = self.validator_from.filter(|_| topic.needs_validator());
         ready_at.max(lane.pause_until).max(allowed_from.unwrap_or(now))
     }
 

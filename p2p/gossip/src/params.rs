@@ -188,19 +188,6 @@ fn thresholds() -> PeerScoreThresholds {
     }
 }
 
-/// Expected messages a second on a topic in the whole network, from which its score parameters
-/// follow. `video` counts announcements and the chunks of a few live streams; `bft` counts the votes
-/// of some tens of validators in each block of three seconds.
-fn expected_rate(topic: Topic) -> f64 {
-    match topic {
-        Topic::Recipes | Topic::Challenges => 1.0,
-        Topic::Tasks => 2.0,
-        Topic::Attestations => 5.0,
-        Topic::Video => 10.0,
-        Topic::Bft => 20.0,
-    }
-}
-
 /// Interval at which gossipsub's counters decay.
 const DECAY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -261,7 +248,7 @@ fn scoring(channel: Channel, config: &Config) -> PeerScoreParams {
 ///   It does not depend on the rate, since an honest peer sends none.
 fn topic_scoring(topic: Topic, config: &Config) -> TopicScoreParams {
     let delivery_decay = score_parameter_decay(DELIVERY_DECAY);
-    let share = expected_rate(topic) / as_f64(config.mesh);
+    let share = topic.expected_rate() / as_f64(config.mesh);
     let expected_deliveries = steady_state(share, delivery_decay);
     TopicScoreParams {
         topic_weight: topic.weight(),
@@ -335,7 +322,7 @@ mod tests {
             let params = topic_scoring(topic, &config);
             let mut counters = Counters::default();
             for _ in 0..1000 {
-                counters.first += expected_rate(topic) / as_f64(config.mesh);
+                counters.first += topic.expected_rate() / as_f64(config.mesh);
                 counters.decay(&params);
             }
             let earned = counters.score(&params) / topic.weight();
@@ -392,7 +379,7 @@ mod tests {
                 let mut counters = Counters::default();
                 for rate in &rates {
                     counters.in_mesh += f64::from(u8::from(in_mesh));
-                    counters.first += rate * expected_rate(topic);
+                    counters.first += rate * topic.expected_rate();
                     counters.decay(&params);
                     prop_assert!(counters.score(&params) >= 0.0);
                 }

@@ -346,7 +346,7 @@ impl Gossip {
             match outcome {
                 Verdict::Accept(message) => {
                     self.last_accepted = Some(now);
-                    if job.topic == Topic::Bft {
+                    if job.topic.needs_validator() {
                         self.last_accepted_vote = Some(now);
                     }
                     let size = message.payload.len();

@@ -43,60 +43,131 @@ pub enum Topic {
     Tasks,
 }
 
+/// The keys that may publish on a topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Authors {
+    Any,
+    Validators,
+}
+
+/// The rules of one topic.
+struct Rules {
+    topic: Topic,
+    label: &'static str,
+    name: &'static str,
+    channel: Channel,
+    authors: Authors,
+    weight: f64,
+    expected_rate: f64,
+    accepts_payload: fn(&[u8]) -> bool,
+}
+
+/// The rules of a topic for other programs: any node may send any bytes.
+const fn open(topic: Topic, label: &'static str, name: &'static str, expected_rate: f64) -> Rules {
+    Rules {
+        topic,
+        label,
+        name,
+        channel: Channel::Control,
+        authors: Authors::Any,
+        weight: 1.0,
+        expected_rate,
+        accepts_payload: |_| true,
+    }
+}
+
+/// The rules of all topics, in the order of their declaration. A new topic is a variant and a last row here.
+///
+/// The rate of `video` counts announcements and the chunks of a few live streams. That of `bft` counts the votes of
+/// some tens of validators in each block of three seconds.
+const TABLE: &[Rules] = &[
+    open(Topic::Recipes, "recipes", "/nsn/recipes/1.0.0", 1.0),
+    Rules {
+        channel: Channel::Bulk,
+        weight: 2.0,
+        accepts_payload: is_no_malformed_announcement,
+        ..open(Topic::Video, "video", "/nsn/video/1.0.0", 10.0)
+    },
+    Rules {
+        authors: Authors::Validators,
+        weight: 3.0,
+        ..open(Topic::Bft, "bft", "/nsn/bft/1.0.0", 20.0)
+    },
+    open(Topic::Attestations, "attestations", "/nsn/attestations/1.0.0", 5.0),
+    open(Topic::Challenges, "challenges", "/nsn/challenges/1.0.0", 1.0),
+    open(Topic::Tasks, "tasks", "/nsn/tasks/1.0.0", 2.0),
+];
+
+/// Announcements of unknown versions pass.
+fn is_no_malformed_announcement(payload: &[u8]) -> bool {
+    ContentAnnouncement::from_bytes(payload) != Err(AnnouncementError::Malformed)
+}
+
 /// A name that is not a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("unknown gossip topic {0:?}; use recipes, video, bft, attestations, challenges or tasks")]
+#[error("unknown gossip topic {0:?}; use {labels}", labels = Topic::labels())]
 pub struct UnknownTopic(String);
 
 impl Topic {
     /// All topics, in the order of their declaration.
-    pub const ALL: [Self; 6] =
-        [Self::Recipes, Self::Video, Self::Bft, Self::Attestations, Self::Challenges, Self::Tasks];
+    #[expect(clippy::indexing_slicing, reason = "evaluated by the compiler")]
+    pub const ALL: [Self; TABLE.len()] = {
+        let mut all = [Self::Recipes; TABLE.len()];
+        let mut row = 0;
+        while row < TABLE.len() {
+            assert!(TABLE[row].topic as usize == row, "the rows are in the order of the variants");
+            all[row] = TABLE[row].topic;
+            row += 1;
+        }
+        all
+    };
+
+    #[expect(clippy::indexing_slicing, reason = "the table has a row for each variant")]
+    fn rules(self) -> &'static Rules {
+        &TABLE[self as usize]
+    }
+
+    /// The short names of all topics, as a list in English.
+    pub fn labels() -> String {
+        let [others @ .., last] = Self::ALL.map(Self::label);
+        format!("{} or {last}", others.join(", "))
+    }
 
     /// The topic's name on the wire.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Recipes => "/nsn/recipes/1.0.0",
-            Self::Video => "/nsn/video/1.0.0",
-            Self::Bft => "/nsn/bft/1.0.0",
-            Self::Attestations => "/nsn/attestations/1.0.0",
-            Self::Challenges => "/nsn/challenges/1.0.0",
-            Self::Tasks => "/nsn/tasks/1.0.0",
-        }
+        self.rules().name
     }
 
     /// The short name, for metrics, RPC and logs.
     pub fn label(self) -> &'static str {
-        match self {
-            Self::Recipes => "recipes",
-            Self::Video => "video",
-            Self::Bft => "bft",
-            Self::Attestations => "attestations",
-            Self::Challenges => "challenges",
-            Self::Tasks => "tasks",
-        }
+        self.rules().label
     }
 
     /// The behaviour that carries it.
     pub fn channel(self) -> Channel {
-        if self == Self::Video { Channel::Bulk } else { Channel::Control }
+        self.rules().channel
     }
 
     /// Whether `payload` is valid for the topic. Only `video` has a format that every node checks:
     /// content announcements. Announcements of unknown versions pass. The other topics carry
     /// payloads that other programs define.
     pub fn accepts_payload(self, payload: &[u8]) -> bool {
-        self != Self::Video
-            || ContentAnnouncement::from_bytes(payload) != Err(AnnouncementError::Malformed)
+        (self.rules().accepts_payload)(payload)
     }
 
     /// Weight of the topic in a peer's score.
     pub fn weight(self) -> f64 {
-        match self {
-            Self::Bft => 3.0,
-            Self::Video => 2.0,
-            _ => 1.0,
-        }
+        self.rules().weight
+    }
+
+    /// Expected messages a second in the whole network, from which the score parameters follow.
+    pub(crate) fn expected_rate(self) -> f64 {
+        self.rules().expected_rate
+    }
+
+    /// Whether only keys that are bound to current validators may publish.
+    pub(crate) fn needs_validator(self) -> bool {
+        self.rules().authors == Authors::Validators
     }
 
     pub(crate) fn ident(self) -> IdentTopic {

@@ -150,7 +150,7 @@ impl MessageValidator {
         if standing.is_some_and(|s| s.graylisted()) {
             return Verdict::Ignore(Reason::AuthorGraylisted);
         }
-        if job.topic == Topic::Bft && !self.reputation.is_validator(&author) {
+        if job.topic.needs_validator() && !self.reputation.is_validator(&author) {
             // Not rejected: a node that is behind has an outdated list of validators.
             return Verdict::Ignore(Reason::NotValidator);
         }

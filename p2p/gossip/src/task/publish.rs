@@ -50,7 +50,7 @@ impl Gossip {
 
     /// Checks that peers accept this node as an author on a topic.
     fn check_author(&self, topic: Topic) -> Result<(), PublishError> {
-        if topic == Topic::Bft && !self.reputation.is_validator(&self.key) {
+        if topic.needs_validator() && !self.reputation.is_validator(&self.key) {
             return Err(PublishError::NotValidator(topic));
         }
         if self.reputation.standing(&self.key).is_some_and(|standing| standing.graylisted()) {

@@ -18,7 +18,7 @@ use nsn_base::{
     send_budget::{CONNECTION_LIMIT, SendQuota},
     sync::lock,
 };
-use nsn_p2p::gossip::{Delivery, Page, Subscription};
+use nsn_p2p::gossip::{Delivery, Page, Subscription, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
-const MAX_PER_CONNECTION: usize = 6;
+const MAX_PER_CONNECTION: usize = Topic::ALL.len();
 
 /// Maximum number of topic subscriptions at a server without a budget.
 const MAX_SUBSCRIPTIONS: usize = 32;
