@@ -28,6 +28,7 @@ pub(crate) struct Behaviour {
     pub(crate) kad_client: PollOnWake<dht::client::Behaviour>,
     gossip_control: PollOnWake<gossip::InstrumentedGossipsub>,
     gossip_bulk: PollOnWake<gossip::InstrumentedGossipsub>,
+    gossip_pull: PollOnWake<gossip::PullBehaviour>,
     pub(crate) services: PollOnWake<request_response::Behaviour<Codec>>,
     pub(crate) block_addrs: PollOnWake<block_addrs::Behaviour>,
     pub(crate) shards: PollOnWake<shards::Behaviour>,
@@ -101,6 +102,7 @@ impl Behaviour {
             )),
             gossip_control: PollOnWake(gossip(gossip::Channel::Control)?),
             gossip_bulk: PollOnWake(gossip(gossip::Channel::Bulk)?),
+            gossip_pull: PollOnWake(gossip::PullBehaviour::new(protocols)),
             services: PollOnWake(request_response::Behaviour::new(
                 [(protocols.services(), ProtocolSupport::Full)].into_iter().chain(origin),
                 request_response::Config::default()
@@ -138,6 +140,10 @@ impl Behaviour {
     }
 
     pub(crate) fn gossip(&mut self) -> gossip::Behaviours<'_> {
-        gossip::Behaviours { control: &mut self.gossip_control, bulk: &mut self.gossip_bulk }
+        gossip::Behaviours {
+            control: &mut self.gossip_control,
+            bulk: &mut self.gossip_bulk,
+            pull: &mut self.gossip_pull,
+        }
     }
 }

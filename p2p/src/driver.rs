@@ -258,6 +258,11 @@ impl RunningOverlay {
                 identity,
                 chain: &protocols,
                 reputation: reputation.clone(),
+                has_bootnodes: config
+                    .bootstrap
+                    .nodes()
+                    .iter()
+                    .any(|(peer, _)| *peer != identity.peer_id()),
                 metrics: metrics.gossip.clone(),
             },
             logs,
@@ -383,7 +388,7 @@ impl RunningOverlay {
         self.swarm.behaviour_mut().path_selection.on_tick(now);
         self.gate.on_tick(|peer| key_of(peer).and_then(|key| self.reputation.standing(&key)));
         let is_server = self.swarm.behaviour().kad.mode() == Mode::Server;
-        self.gossip.on_tick(self.swarm.behaviour_mut().gossip(), is_server, now);
+        self.gossip.on_tick(self.swarm.behaviour_mut().gossip(), is_server, now, unix_ms());
         self.swarm.behaviour_mut().shards.expire(now);
         self.dial_moved_peers(now);
         let connected = |peer: &PeerId| self.peers.is_connected(peer);

@@ -113,8 +113,14 @@ fn others<'a>(peers: &'a [Peer], peer: &'a Peer) -> impl Iterator<Item = &'a Pee
     peers.iter().filter(|other| other.id != peer.id)
 }
 
-/// Each peer publishes a message, which all others receive.
+/// Each peer publishes a small and a large message, which all others receive.
 async fn exchange_messages(peers: &[Peer]) {
+    for len in [1, 300_000] {
+        exchange_payload(peers, &format!("0x{}", "01".repeat(len))).await;
+    }
+}
+
+async fn exchange_payload(peers: &[Peer], payload: &str) {
     let mut subscriptions = Vec::new();
     for peer in peers {
         let client = peer.node.websocket().await;
@@ -128,7 +134,7 @@ async fn exchange_messages(peers: &[Peer]) {
             subscribers.max() == Some(peers.len() as u64 - 1)
         };
         peer.node.query_until("p2p_v1_status", is_known).await;
-        peer.node.call("p2p_v1_publish", rpc_params!["tasks", "0x01"]).await;
+        peer.node.call("p2p_v1_publish", rpc_params!["tasks", payload]).await;
     }
     for (peer, (_client, tasks)) in peers.iter().zip(&mut subscriptions) {
         let mut authors: BTreeSet<_> =

@@ -57,6 +57,11 @@ impl Protocols {
         self.name("turn/1")
     }
 
+    /// Offers and pieces of gossip messages, and catching up.
+    pub fn pull(&self) -> StreamProtocol {
+        self.name("pull/1")
+    }
+
     /// Name prefix of gossip on the control topics. gossipsub appends `/1.1.0`.
     pub fn control(&self) -> String {
         format!("{}/control", self.prefix)

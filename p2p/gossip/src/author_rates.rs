@@ -4,15 +4,23 @@
 //! A binding costs a deposit and links the key to an account; a key alone costs nothing. So unbound
 //! authors have a low limit on each topic and share another one over all topics, which bounds an
 //! author with many keys. A bound author has a higher limit and does not use the common one.
+//!
+//! Messages that gossipsub pushes are judged by their arrival, as released nodes do. Pulled ones are judged by their
+//! creation times, since those of half a minute can arrive at once. Each span of time is spent once, whichever way its
+//! messages come, so back-dating does not multiply what an author can send.
 
 use super::{Config, Topic};
-use crate::OverlayKey;
+use crate::{OverlayKey, message_log::Arrival, validate::millis};
 use lru::LruCache;
 use nsn_base::token_bucket::{TokenBucket, TokenRate};
 use std::{
+    collections::VecDeque,
     num::NonZeroUsize,
     time::{Duration, Instant},
 };
+
+/// Number of spans into which `max_ttl` is divided.
+const SPANS: u64 = 32;
 
 /// Rate limits of messages and of bytes of payload.
 #[derive(Clone, Copy, Debug)]
@@ -113,48 +121,183 @@ impl Bucket {
     }
 }
 
+/// A message that counts towards its author's rate.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charge {
+    pub(crate) author: OverlayKey,
+    pub(crate) is_bound: bool,
+    pub(crate) topic: Topic,
+    pub(crate) created_ms: u64,
+    /// Length of its payload.
+    pub(crate) bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn of(arrival: &Arrival) -> Self {
+        let message = &arrival.message;
+        Self {
+            author: message.author_key,
+            is_bound: arrival.is_bound,
+            topic: message.topic,
+            created_ms: message.created_ms,
+            bytes: message.payload.len(),
+        }
+    }
+
+    fn tokens(self) -> u32 {
+        u32::try_from(self.bytes).unwrap_or(u32::MAX)
+    }
+}
+
+/// The messages that were created in one span, as the times that their number and their bytes take at their rate.
+#[derive(Clone, Copy, Debug)]
+struct Spending {
+    span: u64,
+    times: [Duration; 2],
+}
+
+/// What an author has used, or all unbound authors together.
+#[derive(Default)]
+struct Account {
+    bucket: Bucket,
+    /// In the order of their spans.
+    spent: VecDeque<Spending>,
+}
+
+impl Account {
+    /// Whether a token bucket would have passed all messages at their creation times, with a further one.
+    fn can_spend(&self, new: Spending, span_time: Duration, burst: Duration) -> bool {
+        let earlier = self.spent.iter().filter(|it| it.span <= new.span);
+        let later = self.spent.iter().filter(|it| it.span > new.span);
+        let mut debts = [Duration::ZERO; 2];
+        let mut last_span = 0;
+
+        earlier.chain([&new]).chain(later).all(|spending| {
+            let spans = spending.span - std::mem::replace(&mut last_span, spending.span);
+            let repaid = span_time.saturating_mul(u32::try_from(spans).unwrap_or(u32::MAX));
+            for (debt, time) in debts.iter_mut().zip(spending.times) {
+                *debt = debt.saturating_sub(repaid) + time;
+            }
+            spending.span < new.span || debts.iter().all(|debt| *debt <= burst + span_time)
+        })
+    }
+
+    fn spend(&mut self, new: Spending, first_span: u64) {
+        while self.spent.pop_front_if(|it| it.span < first_span).is_some() {}
+        let place = self.spent.partition_point(|it| it.span < new.span);
+        match self.spent.get_mut(place).filter(|it| it.span == new.span) {
+            Some(known) => {
+                known.times.iter_mut().zip(new.times).for_each(|(sum, time)| *sum += time)
+            }
+            None => self.spent.insert(place, new),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Author {
+    account: Account,
+    /// Whether any of its messages was pulled. Until then the arrival alone limits it.
+    was_pulled: bool,
+}
+
 /// Rate limits of all authors. The caller passes the time.
+///
+/// Each method charges a message and returns true, or returns false and charges nothing, neither to its author nor
+/// to the common limit.
 pub(crate) struct AuthorRateLimiter {
     rates: Rates,
-    authors: LruCache<(OverlayKey, Topic), Bucket>,
-    /// Common bucket of all unbound authors.
-    shared: Bucket,
+    burst: Duration,
+    span_ms: u64,
+    max_ttl_ms: u64,
+    authors: LruCache<(OverlayKey, Topic), Author>,
+    /// That of all unbound authors.
+    common: Account,
 }
 
 impl AuthorRateLimiter {
     pub(crate) fn new(config: &Config) -> Self {
+        let max_ttl_ms = u64::from(millis(config.max_ttl));
         Self {
             rates: Rates::new(config),
+            burst: config.unbound_saved,
+            span_ms: max_ttl_ms.div_ceil(SPANS).max(1),
+            max_ttl_ms,
             // An evicted author returns with a full bucket, which a new key would have as well.
-            authors: LruCache::new(
+            authors: LruCache::sparse(
                 NonZeroUsize::new(config.unbound_table).unwrap_or(NonZeroUsize::MIN),
             ),
-            shared: Bucket::default(),
+            common: Account::default(),
         }
     }
 
-    /// Takes tokens for a payload of `bytes` and returns true, or returns false and takes none,
-    /// neither from the author's bucket nor from the common one.
-    pub(crate) fn take(
-        &mut self,
-        author: OverlayKey,
-        bound: bool,
-        topic: Topic,
-        bytes: usize,
-        now: Instant,
-    ) -> bool {
-        let Ok(bytes) = u32::try_from(bytes) else { return false };
-        let rate = self.rates.of(bound);
-        let bucket = self.authors.get_or_insert_mut((author, topic), Bucket::default);
-        let allowed = bucket.can_take(rate, bytes, now)
-            && (bound || self.shared.can_take(self.rates.common, bytes, now));
-        if allowed {
-            bucket.take(rate, bytes, now);
-            if !bound {
-                self.shared.take(self.rates.common, bytes, now);
+    /// Charges a message that gossipsub has brought.
+    pub(crate) fn take_pushed(&mut self, charge: Charge, now: Instant, now_ms: u64) -> bool {
+        let was_pulled = self.author(charge).was_pulled;
+        let is_allowed =
+            (!was_pulled || self.can_spend(charge)) && self.take_on_arrival(charge, now);
+        if is_allowed {
+            self.spend(charge, now_ms);
+        }
+        is_allowed
+    }
+
+    /// Charges a message that was caught up or offered.
+    pub(crate) fn take_pulled(&mut self, charge: Charge, now_ms: u64) -> bool {
+        let in_common = self.spending(self.rates.common, charge);
+        let is_allowed = self.rates.allows(charge.is_bound, charge.tokens())
+            && self.can_spend(charge)
+            && (charge.is_bound || self.common.can_spend(in_common, self.span_time(), self.burst));
+        if is_allowed {
+            self.spend(charge, now_ms);
+            self.author(charge).was_pulled = true;
+        }
+        is_allowed
+    }
+
+    /// Charges only the limits by arrival, which released nodes apply too.
+    pub(crate) fn take_on_arrival(&mut self, charge: Charge, now: Instant) -> bool {
+        let Rates { common, .. } = self.rates;
+        let rate = self.rates.of(charge.is_bound);
+        let bytes = charge.tokens();
+        let is_allowed = self.author(charge).account.bucket.can_take(rate, bytes, now)
+            && (charge.is_bound || self.common.bucket.can_take(common, bytes, now));
+        if is_allowed {
+            self.author(charge).account.bucket.take(rate, bytes, now);
+            if !charge.is_bound {
+                self.common.bucket.take(common, bytes, now);
             }
         }
-        allowed
+        is_allowed
+    }
+
+    fn author(&mut self, charge: Charge) -> &mut Author {
+        self.authors.get_or_insert_mut((charge.author, charge.topic), Author::default)
+    }
+
+    fn span_time(&self) -> Duration {
+        Duration::from_millis(self.span_ms)
+    }
+
+    fn spending(&self, rate: Rate, charge: Charge) -> Spending {
+        let times = [rate.messages.time_for(1), rate.bytes.time_for(charge.tokens())];
+        Spending { span: charge.created_ms / self.span_ms, times }
+    }
+
+    fn can_spend(&mut self, charge: Charge) -> bool {
+        let spending = self.spending(self.rates.of(charge.is_bound), charge);
+        let span_time = self.span_time();
+        let burst = self.burst;
+        self.author(charge).account.can_spend(spending, span_time, burst)
+    }
+
+    fn spend(&mut self, charge: Charge, now_ms: u64) {
+        let first_span = now_ms.saturating_sub(self.max_ttl_ms) / self.span_ms;
+        let spending = self.spending(self.rates.of(charge.is_bound), charge);
+        self.author(charge).account.spend(spending, first_span);
+        if !charge.is_bound {
+            self.common.spend(self.spending(self.rates.common, charge), first_span);
+        }
     }
 }
 
@@ -177,12 +320,45 @@ mod tests {
         [n; 32]
     }
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    fn charge(author: OverlayKey, is_bound: bool, topic: Topic, bytes: usize) -> Charge {
+        Charge { author, is_bound, topic, created_ms: NOW_MS, bytes }
+    }
+
+    #[test]
+    fn lawful_messages_of_two_minutes_are_pulled_at_once() {
+        let mut limiter = AuthorRateLimiter::new(&config());
+        let burst = std::iter::repeat_n(120_000, 19);
+        for age in burst.chain((0..120_000).step_by(100)) {
+            let charge =
+                Charge { created_ms: NOW_MS - age, ..charge(key(1), false, Topic::Tasks, 100) };
+            assert!(limiter.take_pulled(charge, NOW_MS), "{age}");
+        }
+    }
+
+    #[test]
+    fn each_span_is_spent_once_whichever_way_its_messages_come() {
+        let now = Instant::now();
+        let mut limiter = AuthorRateLimiter::new(&config());
+        let created =
+            |age| Charge { created_ms: NOW_MS - age, ..charge(key(1), false, Topic::Tasks, 1) };
+        let pulled =
+            (0..120_000).step_by(10).filter(|age| limiter.take_pulled(created(*age), NOW_MS));
+        // Ten a second, the burst, and the spans at both ends.
+        assert!((1200..=1200 + 20 + 2 * 38).contains(&pulled.count()));
+        assert!(!limiter.take_pushed(created(60_000), now, NOW_MS));
+    }
+
     #[test]
     fn author_has_a_burst_then_its_rate() {
         let now = Instant::now();
         let mut limiter = AuthorRateLimiter::new(&config());
-        let mut taken =
-            |at| (0..100).filter(|_| limiter.take(key(1), false, Topic::Tasks, 1, at)).count();
+        let mut taken = |at| {
+            (0..100)
+                .filter(|_| limiter.take_pushed(charge(key(1), false, Topic::Tasks, 1), at, NOW_MS))
+                .count()
+        };
         assert_eq!(taken(now), 20, "a burst of two seconds");
         assert_eq!(taken(now + Duration::from_millis(500)), 5);
         assert_eq!(taken(now + Duration::from_secs(3600)), 20, "the burst is bounded");
@@ -192,10 +368,13 @@ mod tests {
     fn bytes_are_limited_for_each_topic() {
         let now = Instant::now();
         let mut limiter = AuthorRateLimiter::new(&config());
-        assert!(!limiter.take(key(1), false, Topic::Tasks, 2001, now), "larger than the burst");
-        assert!(limiter.take(key(1), false, Topic::Tasks, 2000, now));
-        assert!(!limiter.take(key(1), false, Topic::Tasks, 1, now));
-        assert!(limiter.take(key(1), false, Topic::Video, 2000, now));
+        assert!(
+            !limiter.take_pushed(charge(key(1), false, Topic::Tasks, 2001), now, NOW_MS),
+            "larger than the burst"
+        );
+        assert!(limiter.take_pushed(charge(key(1), false, Topic::Tasks, 2000), now, NOW_MS));
+        assert!(!limiter.take_pushed(charge(key(1), false, Topic::Tasks, 1), now, NOW_MS));
+        assert!(limiter.take_pushed(charge(key(1), false, Topic::Video, 2000), now, NOW_MS));
     }
 
     #[test]
@@ -203,7 +382,11 @@ mod tests {
         let now = Instant::now();
         let mut limiter = AuthorRateLimiter::new(&Config { bound_times: 5, ..config() });
         let mut taken = |author, bound| {
-            (0..200).filter(|_| limiter.take(key(author), bound, Topic::Tasks, 1, now)).count()
+            (0..200)
+                .filter(|_| {
+                    limiter.take_pushed(charge(key(author), bound, Topic::Tasks, 1), now, NOW_MS)
+                })
+                .count()
         };
         assert_eq!(taken(1, true), 100);
         assert_eq!([2, 3, 4, 5].map(|author| taken(author, false)), [20, 20, 20, 0]);
@@ -215,7 +398,7 @@ mod tests {
         let mut limiter = AuthorRateLimiter::new(&config());
         let sent = (0..200u8)
             .flat_map(|n| std::iter::repeat_n(n, 20))
-            .filter(|n| limiter.take(key(*n), false, Topic::Tasks, 1, now))
+            .filter(|n| limiter.take_pushed(charge(key(*n), false, Topic::Tasks, 1), now, NOW_MS))
             .count();
         assert_eq!(sent, 60, "the burst of three authors");
         assert!(limiter.authors.len() <= 4);

@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+const DEFAULT_TTL: Duration = Duration::from_secs(120);
+
 /// Gossip settings. Durations are written like `10s`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -50,13 +52,14 @@ pub struct Config {
     /// how long a batch keeps the node busy: at 1,000 messages a second, those of a whole interval
     /// would take 50 ms. A batch has at most half the length of the send queue. Default: 32.
     pub forward_together: usize,
-    /// Lifetime of messages published by this node, at most `max_ttl`. Default: 60 s.
+    /// Lifetime of messages published by this node, at most `max_ttl`. Default: 120 s, or `max_ttl`
+    /// if that is less.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub ttl: Duration,
     /// Maximum lifetime of a received message, up to 24 h; longer ones are reduced to it. Message
     /// ids are remembered for as long, so that a valid message cannot be replayed. Default: 120 s.
-    /// Worst case: 1,000 messages a second * 130 s * 100 bytes = 13 MB.
+    /// Worst case: 1,000 messages a second * 130 s * 250 bytes = 33 MB.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub max_ttl: Duration,
@@ -68,11 +71,11 @@ pub struct Config {
     /// Those that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1
     /// GiB if all have the largest payload.
     pub publish_queue: usize,
-    /// Received messages that the log of a control topic keeps for slow and returning readers; it
-    /// keeps as many of this node's own. The oldest are dropped first, and counted. Default: 256.
-    /// Worst case, with a stalled subscriber: 256 * 1 MiB of either kind for each topic.
+    /// Number of the newest received messages that readers of a control topic can get, and of this
+    /// node's own; 0 leaves that to the log's size and age. Default: 0. Worst case, with a stalled
+    /// subscriber: that many messages of 1 MiB, or 256, of either kind for each topic.
     pub control_backlog: usize,
-    /// Like `control_backlog`, for topic `video`. Default: 16. Worst case: 16 * 16 MiB = 256 MiB.
+    /// Like `control_backlog`, for topic `video`. Default: 0. Worst case: 16 * 16 MiB = 256 MiB.
     pub bulk_backlog: usize,
     /// Messages that may wait for validation or for its result. Further ones are ignored
     /// (`overloaded`). A single peer may have at most as many waiting as are still free: half of
@@ -82,7 +85,8 @@ pub struct Config {
     /// fit. This is also the worst case. Default: 64 MiB.
     pub validation_bytes: usize,
     /// Memory for incoming messages above 64 KiB that are not complete yet, in bytes, over all
-    /// connections; the control topics and topic `video` have as much each. Further messages wait.
+    /// connections. Those that arrive in pieces have as much, and beyond it the author with the most
+    /// loses its oldest. Whole ones have as much on the control topics and on `video`, and wait.
     /// Two of the largest messages must fit. Default: 128 MiB.
     pub unfinished_bytes: usize,
     /// Rate limit of an unbound author on one topic, in messages a second. The node applies this and
@@ -104,7 +108,7 @@ pub struct Config {
     /// once after a pause.
     pub bound_times: u32,
     /// Authors whose rate limits are tracked, counted by topic; the least recently active is
-    /// evicted. Default: 4,096. Worst case: 4,096 * 150 bytes = 600 KB.
+    /// evicted. Default: 4,096. Worst case: 4,096 * 2.7 KB = 11 MB.
     pub unbound_table: usize,
     /// Maximum number of unbound peers in a mesh, on average over the topics, while at least `mesh`
     /// bound peers are connected. Without effect on a node that is unbound itself. Default: 2.
@@ -139,12 +143,12 @@ impl Default for Config {
             mesh_high: 6,
             forward_within: Duration::ZERO,
             forward_together: 32,
-            ttl: Duration::from_secs(60),
+            ttl: DEFAULT_TTL,
             max_ttl: Duration::from_secs(120),
             max_skew: Duration::from_secs(10),
             publish_queue: 64,
-            control_backlog: 256,
-            bulk_backlog: 16,
+            control_backlog: 0,
+            bulk_backlog: 0,
             validations: 2048,
             validation_bytes: 64 << 20,
             unfinished_bytes: 128 << 20,
@@ -176,6 +180,11 @@ impl Config {
         }
     }
 
+    /// Lifetime of this node's messages.
+    pub(super) fn lifetime(&self) -> Duration {
+        self.ttl.min(self.max_ttl)
+    }
+
     /// Length of each peer's send queue on a channel.
     pub(super) fn queue_on(&self, channel: super::Channel) -> usize {
         match channel {
@@ -195,8 +204,6 @@ impl Config {
         above_zero(self.control_queue, "gossip.control_queue")?;
         above_zero(self.bulk_queue, "gossip.bulk_queue")?;
         above_zero(self.publish_queue, "gossip.publish_queue")?;
-        above_zero(self.control_backlog, "gossip.control_backlog")?;
-        above_zero(self.bulk_backlog, "gossip.bulk_backlog")?;
         above_zero(self.control_max_payload, "gossip.control_max_payload")?;
         above_zero(self.bulk_max_payload, "gossip.bulk_max_payload")?;
         above_zero(self.validations, "gossip.validations")?;
@@ -235,7 +242,8 @@ impl Config {
         )?;
         // An envelope stores its lifetime in milliseconds as a u32.
         require(
-            self.ttl <= self.max_ttl && self.max_ttl <= Duration::from_secs(24 * 3600),
+            (self.ttl <= self.max_ttl || self.ttl == DEFAULT_TTL)
+                && self.max_ttl <= Duration::from_secs(24 * 3600),
             "gossip.max_ttl",
             "ttl <= max_ttl <= 24h must hold",
         )?;

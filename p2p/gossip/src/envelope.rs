@@ -14,7 +14,7 @@ use libp2p::identity::{Keypair, SigningError, ed25519};
 use thiserror::Error;
 
 /// Length of an ed25519 signature in bytes.
-const SIGNATURE: usize = 64;
+pub(crate) const SIGNATURE: usize = 64;
 
 /// Maximum bytes that an envelope adds to its payload: version, creation time, lifetime, compact
 /// length of the payload (up to 5 bytes below 4 GiB) and signature.
@@ -69,7 +69,7 @@ impl Envelope {
     ) -> Result<Vec<u8>, SigningError> {
         let mut bytes = Vec::with_capacity(self.payload.len() + OVERHEAD);
         self.encode_to(&mut bytes);
-        let signature = author.sign(&signing_message(chain, topic, &bytes))?;
+        let signature = author.sign(&signing_message(&signed_hash(chain, topic, &bytes)))?;
         bytes.extend_from_slice(&signature);
         Ok(bytes)
     }
@@ -85,20 +85,52 @@ impl Envelope {
     }
 }
 
+/// The bytes that precede an envelope in its hash. They are unambiguous: the chain's name has a fixed length, and the
+/// topic's ends with a zero byte.
+pub(crate) fn hash_prefix(chain: &Protocols, topic: &str) -> Vec<u8> {
+    [chain.chain().as_bytes(), topic.as_bytes(), &[0]].concat()
+}
+
+fn signed_hash(chain: &Protocols, topic: &str, envelope: &[u8]) -> blake3::Hash {
+    blake3::Hasher::new().update(&hash_prefix(chain, topic)).update(envelope).finalize()
+}
+
 /// The signed message: 44 bytes that commit to chain, topic and envelope. It holds a hash of the
 /// envelope because ed25519 reads its input twice, with a slower hash.
-fn signing_message(chain: &Protocols, topic: &str, envelope: &[u8]) -> [u8; 44] {
-    let mut hasher = blake3::Hasher::new();
-    // Unambiguous: the chain's name has a fixed length, and the topic's ends with a zero byte.
-    hasher.update(chain.chain().as_bytes());
-    hasher.update(topic.as_bytes());
-    hasher.update(&[0]);
-    hasher.update(envelope);
-    let mut message = [0; 44];
-    let (domain, hash) = message.split_at_mut(DOMAIN.len());
-    domain.copy_from_slice(DOMAIN);
-    hash.copy_from_slice(hasher.finalize().as_bytes());
-    message
+fn signing_message(hash: &blake3::Hash) -> Vec<u8> {
+    [DOMAIN.as_slice(), hash.as_bytes()].concat()
+}
+
+/// Whether `signature` is that of `author` for the envelope with this hash. Takes about 45 us.
+pub(crate) fn is_signature_of(author: &OverlayKey, hash: &blake3::Hash, signature: &[u8]) -> bool {
+    ed25519::PublicKey::try_from_bytes(author)
+        .is_ok_and(|key| key.verify(&signing_message(hash), signature))
+}
+
+/// The fields of an envelope before its payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub(crate) created_ms: u64,
+    pub(crate) ttl_ms: u32,
+    pub(crate) payload_len: usize,
+}
+
+impl Header {
+    /// Removes it from the front of an envelope of the current version.
+    pub(crate) fn take(bytes: &mut &[u8]) -> Result<Self, EnvelopeError> {
+        let version = *bytes.first().ok_or(EnvelopeError::Malformed)?;
+        if version != Envelope::VERSION {
+            return Err(EnvelopeError::Version(version));
+        }
+        let (_, created_ms, ttl_ms, Compact(len)) =
+            <(u8, u64, u32, Compact<u32>)>::decode(bytes).map_err(|_| EnvelopeError::Malformed)?;
+        Ok(Self { created_ms, ttl_ms, payload_len: len as usize })
+    }
+
+    /// See [`EnvelopeRef::expires_ms`].
+    pub(crate) fn expires_ms(self, max_ttl_ms: u32) -> u64 {
+        self.created_ms.saturating_add(self.ttl_ms.min(max_ttl_ms).into())
+    }
 }
 
 /// A signed envelope that borrows from the message's bytes. Nothing is copied, so parsing costs the
@@ -111,8 +143,9 @@ pub struct EnvelopeRef<'a> {
     pub ttl_ms: u32,
     /// The topic's payload.
     pub payload: &'a [u8],
-    envelope: &'a [u8],
-    signature: &'a [u8; SIGNATURE],
+    /// All bytes but the signature.
+    pub(crate) envelope: &'a [u8],
+    pub(crate) signature: &'a [u8; SIGNATURE],
 }
 
 impl<'a> EnvelopeRef<'a> {
@@ -121,33 +154,36 @@ impl<'a> EnvelopeRef<'a> {
     /// # Errors
     /// If the bytes are not exactly one envelope and a signature, or the version is unsupported.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EnvelopeError> {
-        let version = *bytes.first().ok_or(EnvelopeError::Malformed)?;
-        if version != Envelope::VERSION {
-            return Err(EnvelopeError::Version(version));
-        }
+        let mut rest = bytes;
+        let Header { created_ms, ttl_ms, payload_len } = Header::take(&mut rest)?;
         let (envelope, signature) = bytes.split_last_chunk().ok_or(EnvelopeError::Malformed)?;
-        let malformed = |_| EnvelopeError::Malformed;
-        let mut rest = envelope;
-        let (_, created_ms, ttl_ms, Compact(len)) =
-            <(u8, u64, u32, Compact<u32>)>::decode(&mut rest).map_err(malformed)?;
-        if usize::try_from(len) != Ok(rest.len()) {
-            return Err(EnvelopeError::Malformed);
+        match rest.split_last_chunk::<SIGNATURE>() {
+            Some((payload, _)) if payload.len() == payload_len => {
+                Ok(Self { created_ms, ttl_ms, payload, envelope, signature })
+            }
+            _ => Err(EnvelopeError::Malformed),
         }
-        Ok(Self { created_ms, ttl_ms, payload: rest, envelope, signature })
+    }
+
+    pub(crate) fn header(&self) -> Header {
+        Header { created_ms: self.created_ms, ttl_ms: self.ttl_ms, payload_len: self.payload.len() }
+    }
+
+    /// The hash that its author has signed, if it is valid for this topic of this chain.
+    pub(crate) fn hash(&self, chain: &Protocols, topic: &str) -> blake3::Hash {
+        signed_hash(chain, topic, self.envelope)
     }
 
     /// Whether `author` signed the envelope for this topic of this chain. Takes about 45 us, and 1
     /// ms more for each 4 MiB.
     pub fn is_signed_by(&self, author: &OverlayKey, chain: &Protocols, topic: &str) -> bool {
-        ed25519::PublicKey::try_from_bytes(author).is_ok_and(|key| {
-            key.verify(&signing_message(chain, topic, self.envelope), self.signature)
-        })
+        is_signature_of(author, &self.hash(chain, topic), self.signature)
     }
 
     /// When the message expires, in milliseconds since the Unix epoch. A lifetime above
     /// `max_ttl_ms` counts as `max_ttl_ms`.
     pub fn expires_ms(&self, max_ttl_ms: u32) -> u64 {
-        self.created_ms.saturating_add(self.ttl_ms.min(max_ttl_ms).into())
+        self.header().expires_ms(max_ttl_ms)
     }
 }
 

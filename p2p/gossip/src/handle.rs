@@ -174,7 +174,7 @@ pub fn channels(
 
 impl GossipHandle {
     /// Signs the payload and sends it to the peers that subscribe to the topic. Returns once it is
-    /// in the send queue of a peer, which does not guarantee delivery. Readers of this node get it only
+    /// queued for a peer, or offered to one, which does not guarantee delivery. Readers of this node get it only
     /// if they ask for own messages.
     ///
     /// A message within the rate limit can wait for its turn, at most twice `unbound_saved`. One
@@ -231,20 +231,11 @@ impl GossipHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::message_log::tests::arrival;
 
     fn channels_of(config: &Config) -> (GossipHandle, DriverEnds) {
         let metrics = GossipMetrics::unregistered();
         channels(config, &metrics, Logs::new(config, &metrics))
-    }
-
-    fn message(n: u64) -> Message {
-        Message {
-            topic: Topic::Tasks,
-            author: crate::identity::peer_id_of(&[1; 32]).unwrap(),
-            author_key: [1; 32],
-            created_ms: n,
-            payload: Bytes::new(),
-        }
     }
 
     #[tokio::test]
@@ -253,7 +244,7 @@ mod tests {
         let (handle, ends) = channels_of(&config);
         let mut subscription = handle.subscribe(Topic::Tasks).unwrap();
         for n in 0..10 {
-            ends.logs.append(message(n), false, std::time::Instant::now());
+            ends.logs.append(arrival(n, vec![1]), std::time::Instant::now());
         }
         assert_eq!(subscription.recv().await.unwrap().created_ms, 6);
         assert_eq!(subscription.missed(), 6);

@@ -4,11 +4,14 @@
 //! duplicates, but reports none of this. The wrapper sees each RPC before gossipsub: it counts
 //! messages, removes those that are useless (gossipsub would cache messages on topics without
 //! subscription for five heartbeats, at 1 MiB each) and reports them. Everything else passes
-//! unchanged. The wrapper also serves the direct peers of the [`ring`](crate::ring).
+//! unchanged. The wrapper also serves the direct peers of the [`ring`](crate::ring), and chooses the recipients of
+//! [large messages](crate::large_messages).
 
 use super::{
     Channel, GossipMetrics, Topic,
-    params::Inner,
+    large_messages::LargeMessages,
+    params::{Inner, id_of},
+    pubsub_signature::PubsubSignature,
     score::THRESHOLDS,
     topic::ByTopic,
     validate::Reason,
@@ -19,7 +22,9 @@ use asynchronous_codec::FramedRead;
 use futures::{StreamExt, future::Either, stream::BoxStream};
 use libp2p::{
     core::{ConnectedPoint, Endpoint, transport::PortUse},
-    gossipsub::{Event, TopicHash, ValidationError},
+    gossipsub::{
+        Event, Message, MessageAcceptance, MessageId, RawMessage, TopicHash, ValidationError,
+    },
     swarm::{
         CloseConnection, ConnectionClosed, ConnectionDenied, ConnectionHandler,
         ConnectionHandlerEvent, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler,
@@ -32,7 +37,7 @@ use std::{
     collections::{HashMap, HashSet, VecDeque},
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{self, Duration},
 };
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -45,6 +50,9 @@ type OutboundInfo = <InnerHandler as ConnectionHandler>::OutboundOpenInfo;
 
 /// An application score so high that gossipsub keeps no record of a peer that disconnects.
 const FORGET_SCORE: f64 = 1e30;
+
+/// The connection of the events that the wrapper makes. gossipsub does not read it.
+const NO_CONNECTION: usize = 0;
 
 /// Number of streams in one direction after which gossipsub's handler is disabled.
 const MAX_STREAMS: u32 = 5;
@@ -104,6 +112,8 @@ pub struct InstrumentedGossipsub {
     /// Connections that have entered or left `kept`, and whose handlers do not know that yet.
     kept_changes: Vec<(PeerId, ConnectionId)>,
     verified: VerifiedFrames,
+    local: PeerId,
+    large: LargeMessages,
 }
 
 impl InstrumentedGossipsub {
@@ -112,6 +122,8 @@ impl InstrumentedGossipsub {
         inner: Inner,
         channel: Channel,
         largest: usize,
+        local: PeerId,
+        heartbeat: Duration,
         metrics: GossipMetrics,
     ) -> Self {
         let unreported = ByTopic::new(|_| 0);
@@ -128,6 +140,8 @@ impl InstrumentedGossipsub {
             kept: HashSet::new(),
             kept_changes: Vec::new(),
             verified: VerifiedFrames::default(),
+            local,
+            large: LargeMessages::new(heartbeat),
         }
     }
 
@@ -146,6 +160,58 @@ impl InstrumentedGossipsub {
         let result = send(&mut self.inner);
         peers.iter().for_each(|peer| self.inner.remove_explicit_peer(peer));
         result
+    }
+
+    /// Notes that a connected peer pulls large messages.
+    pub(crate) fn add_pulling_peer(&mut self, peer: PeerId) {
+        if self.connections.contains_key(&peer) {
+            self.large.pulling.insert(peer);
+        }
+    }
+
+    /// Keeps gossipsub from sending a large message to the peers that pull it. Call it just before it is accepted.
+    pub(crate) fn spare_pulling_peers(&mut self, id: MessageId, now: time::Instant) {
+        self.large.on_forwarding(id.clone(), now);
+        for peer in &self.large.pulling {
+            if let Some(event) = self.large.as_declined([&id]) {
+                self.inner.on_connection_handler_event(
+                    *peer,
+                    ConnectionId::new_unchecked(NO_CONNECTION),
+                    event,
+                );
+            }
+        }
+    }
+
+    /// Lets gossipsub forward a valid large message that it has not received, also to these peers.
+    pub(crate) fn forward_large(
+        &mut self,
+        message: RawMessage,
+        peers: &[PeerId],
+        now: time::Instant,
+    ) {
+        let id = MessageId::new(&id_of(&message.topic, message.source.as_ref(), &message.data));
+        let Some(event) = self.large.as_received(message) else { return };
+        let local = self.local;
+        self.inner.on_connection_handler_event(
+            local,
+            ConnectionId::new_unchecked(NO_CONNECTION),
+            event,
+        );
+        self.spare_pulling_peers(id.clone(), now);
+        self.with_recipients(peers, |inner| {
+            inner.report_message_validation_result(&id, &local, MessageAcceptance::Accept)
+        });
+    }
+
+    /// gossipsub's signature of a large message that it has just reported.
+    pub(crate) fn take_signature(&mut self, message: &Message) -> Option<PubsubSignature> {
+        self.large.take_signature(message)
+    }
+
+    fn wrap(&mut self, inner: InnerHandler) -> Handler {
+        self.large.upgrade.get_or_insert_with(|| inner.listen_protocol().into_upgrade().0);
+        Handler::new(inner, self.verified.clone())
     }
 
     /// Keeps the oldest connection to each of these peers open, as gossipsub does for a mesh.
@@ -201,6 +267,17 @@ impl InstrumentedGossipsub {
     /// Inspects an RPC before gossipsub does, and removes useless messages.
     fn inspect_rpc(&mut self, from: PeerId, event: &mut InnerEvent) {
         let InnerEvent::Message { rpc, invalid_messages } = event else { return };
+        // It may be an IWANT for a large message, and gossipsub heeds an IDONTWANT for only 3 s.
+        if !rpc.control_msgs.is_empty()
+            && self.large.pulling.contains(&from)
+            && let Some(declined) = self.large.all_as_declined(time::Instant::now())
+        {
+            self.inner.on_connection_handler_event(
+                from,
+                ConnectionId::new_unchecked(NO_CONNECTION),
+                declined,
+            );
+        }
         if rpc.messages.is_empty() && invalid_messages.is_empty() {
             return;
         }
@@ -233,6 +310,7 @@ impl InstrumentedGossipsub {
                 Some(_) if message.source.is_none() => Reason::WronglySigned,
                 Some(topic) => {
                     *self.unreported.of_mut(topic) += 1;
+                    self.large.keep_signature(message);
                     return true;
                 }
             };
@@ -280,7 +358,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let inner = self.inner.handle_established_inbound_connection(id, peer, local, remote)?;
-        Ok(Handler::new(inner, self.verified.clone()))
+        Ok(self.wrap(inner))
     }
 
     fn handle_established_outbound_connection(
@@ -293,7 +371,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
     ) -> Result<Handler, ConnectionDenied> {
         let inner =
             self.inner.handle_established_outbound_connection(id, peer, addr, role, port)?;
-        Ok(Handler::new(inner, self.verified.clone()))
+        Ok(self.wrap(inner))
     }
 
     /// Hides peers' addresses from gossipsub, which would remember each of them forever.
@@ -310,6 +388,7 @@ impl NetworkBehaviour for InstrumentedGossipsub {
             FromSwarm::ConnectionClosed(closed) => {
                 if closed.remaining_established == 0 {
                     self.connections.remove(&closed.peer_id);
+                    self.large.pulling.remove(&closed.peer_id);
                     self.on_peer_disconnected(closed.peer_id);
                 } else if let Some(connections) = self.connections.get_mut(&closed.peer_id) {
                     connections.retain(|id| *id != closed.connection_id);
@@ -360,9 +439,18 @@ impl NetworkBehaviour for InstrumentedGossipsub {
             let event = HandlerCommand::KeepAlive(self.kept.contains(&(peer_id, id)));
             return Poll::Ready(ToSwarm::NotifyHandler { peer_id, handler, event });
         }
-        let Poll::Ready(event) = self.inner.poll(cx) else {
-            self.count_duplicates();
-            return Poll::Pending;
+        let event = loop {
+            let Poll::Ready(event) = self.inner.poll(cx) else {
+                self.count_duplicates();
+                self.large.forget_signatures();
+                return Poll::Pending;
+            };
+            match event {
+                // One that the wrapper has made.
+                ToSwarm::GenerateEvent(Event::Message { propagation_source, .. })
+                    if propagation_source == self.local => {}
+                event => break event,
+            }
         };
         if let ToSwarm::GenerateEvent(Event::Message { message, .. }) = &event
             && let Some(topic) = Topic::from_hash(&message.topic)

@@ -8,6 +8,9 @@
 //! messages wait in the `outbox` until peers accept them. Each message also goes to the direct peers
 //! of the [`ring`], and a small one to the `near` peers.
 //!
+//! Large messages do not travel through gossipsub between nodes, but in pieces by the `pull` protocol. That also lets a
+//! node catch up from its neighbours' logs.
+//!
 //! A peer's score has two parts: gossipsub's own from the messages it sends (`params`), and the
 //! application score ([`score`]) from on-chain reputation, from past faults that [`fault_ledger`]
 //! keeps across reconnects, and from `mesh_admission`. [`GossipHandle::explain_score`] explains a
@@ -23,7 +26,10 @@ pub mod fault_ledger;
 mod forward_queue;
 mod handle;
 mod health;
+mod history;
 mod instrumented;
+mod isolation;
+mod large_messages;
 mod logs;
 mod mesh_admission;
 mod message_log;
@@ -31,8 +37,12 @@ mod metrics;
 mod near;
 mod outbox;
 pub mod params;
+mod pubsub_signature;
+mod pull;
 pub mod ring;
 pub mod score;
+mod shares;
+mod stored;
 mod task;
 mod topic;
 mod unwanted_messages;
@@ -67,6 +77,7 @@ use nsn_base::{
 use nsn_base::{poll_on_wake, simulated_chain};
 pub use outbox::Excess;
 pub use params::{ControlLimits, longest_frame};
+pub use pull::{PullBehaviour, PullEvent};
 pub use task::{Behaviours, Gossip, GossipDeps};
 pub use topic::{Channel, Topic, UnknownTopic};
 pub use validation_queue::ValidatedMessage;

@@ -4,21 +4,44 @@
 
 use crate::{
     Channel, Config, GossipMetrics, Message, PeerId, Topic,
-    message_log::{Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start},
+    clock::unix_ms,
+    history::History,
+    message_log::{Arrival, Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start},
+    stored::{Head, Key, Stored},
     topic::ByTopic,
 };
 use nsn_base::sync::lock;
 use prometheus_endpoint::{Counter, U64};
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Instant,
 };
 use tokio::sync::watch;
 
-/// Bytes of payload that a log keeps for later readers: the largest message of `video`. The received
-/// messages of all topics take at most 96 MiB, and this node's own as much.
-const KEPT_BYTES: usize = 16 << 20;
+/// Bytes that a log keeps of received messages, and as many of this node's own. It exceeds the burst of a bound author,
+/// since peers pull large messages from the log. The received messages of all topics take at most 264 MiB.
+const CONTROL_BYTES: usize = 40 << 20;
+const BULK_BYTES: usize = 64 << 20;
+
+/// Number of the newest messages that wait for a slow subscriber even beyond that, unless a backlog is set. They take
+/// at most 256 MiB.
+const CONTROL_SPARED: u64 = 256;
+const BULK_SPARED: u64 = 16;
+
+fn limits_of(channel: Channel, config: &Config) -> Limits {
+    let (backlog, spared, bytes) = match channel {
+        Channel::Control => (config.control_backlog, CONTROL_SPARED, CONTROL_BYTES),
+        Channel::Bulk => (config.bulk_backlog, BULK_SPARED, BULK_BYTES),
+    };
+    let backlog = Some(backlog as u64).filter(|count| *count > 0);
+    Limits {
+        readable: backlog.unwrap_or(u64::MAX),
+        spared: backlog.unwrap_or(spared),
+        bytes: bytes.max(config.max_payload_on(channel).saturating_mul(2)),
+        age: config.max_ttl,
+    }
+}
 
 /// A log with its subscribers.
 struct State {
@@ -27,21 +50,21 @@ struct State {
     next_id: u64,
 }
 
-impl State {
-    fn trim(&mut self, now: Instant) {
-        self.log.trim(&self.subscribers.values(), now);
-    }
-}
-
 struct SharedLog {
     state: Arc<Mutex<State>>,
     appended: watch::Sender<()>,
     missed: Counter<U64>,
 }
 
+struct Shared {
+    logs: ByTopic<SharedLog>,
+    /// Only the overlay's task uses it. It lives here so that no message is logged again after a restart of that.
+    history: Mutex<History>,
+}
+
 /// The logs of all topics. Cheap to clone; subscriptions end with the last clone.
 #[derive(Clone)]
-pub struct Logs(Arc<ByTopic<SharedLog>>);
+pub struct Logs(Arc<Shared>);
 
 /// Messages that follow each other in a log.
 #[derive(Debug)]
@@ -66,20 +89,15 @@ pub struct PageLimits {
 impl Logs {
     /// Creates empty logs.
     pub fn new(config: &Config, metrics: &GossipMetrics) -> Self {
-        Self(Arc::new(ByTopic::new(|topic| {
-            let messages = match topic.channel() {
-                Channel::Control => config.control_backlog,
-                Channel::Bulk => config.bulk_backlog,
-            };
-            let limits = Limits { messages, bytes: KEPT_BYTES, age: config.max_ttl };
-            let log = MessageLog::new(rand::random(), limits);
-
+        let logs = ByTopic::new(|topic| {
+            let log = MessageLog::new(rand::random(), limits_of(topic.channel(), config));
             SharedLog {
                 state: Arc::new(Mutex::new(State { log, subscribers: HashMap::new(), next_id: 0 })),
                 appended: watch::Sender::new(()),
                 missed: metrics.topics.of(topic).missed.clone(),
             }
-        })))
+        });
+        Self(Arc::new(Shared { logs, history: Mutex::new(History::new(config, unix_ms())) }))
     }
 
     /// Subscribes to the messages that other nodes publish from now on.
@@ -89,7 +107,7 @@ impl Logs {
 
     /// Subscribes to a topic. A slow subscriber misses the oldest messages first.
     pub fn subscribe_from(&self, topic: Topic, start: Start, filter: Filter) -> Subscription {
-        let shared = self.0.of(topic);
+        let shared = self.0.logs.of(topic);
         let mut state = lock(&shared.state);
         let cursor = state.log.cursor(start, filter);
         let id = state.next_id;
@@ -107,7 +125,7 @@ impl Logs {
 
     /// Reads messages without a subscription. The page is empty if there are no further ones.
     pub fn page(&self, topic: Topic, start: Start, filter: Filter, limits: PageLimits) -> Page {
-        let state = lock(&self.0.of(topic).state);
+        let state = lock(&self.0.logs.of(topic).state);
         let mut cursor = state.log.cursor(start, filter);
         let mut deliveries = Vec::new();
         let mut bytes = 0;
@@ -141,7 +159,7 @@ impl Logs {
 
 /// A reference to the logs that keeps no subscription alive.
 #[derive(Clone)]
-pub(crate) struct WeakLogs(Weak<ByTopic<SharedLog>>);
+pub(crate) struct WeakLogs(Weak<Shared>);
 
 impl WeakLogs {
     pub(crate) fn upgrade(&self) -> Option<Logs> {
@@ -154,24 +172,58 @@ pub struct LogWriter(pub(crate) Logs);
 
 impl LogWriter {
     fn of(&self, topic: Topic) -> &SharedLog {
-        self.0.0.of(topic)
+        self.0.0.logs.of(topic)
     }
 
-    pub(crate) fn append(&self, message: Message, is_own: bool, now: Instant) {
-        let shared = self.of(message.topic);
+    /// The messages that were appended lately, also those that have left the logs.
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.0.0.history)
+    }
+
+    pub(crate) fn append(&self, arrival: Arrival, now: Instant) {
+        self.history().insert(arrival.stored.key, &arrival.message);
+
+        let shared = self.of(arrival.message.topic);
         let mut state = lock(&shared.state);
-        state.log.append(message, is_own, now);
-        state.trim(now);
+        let State { log, subscribers, .. } = &mut *state;
+        log.append(arrival, &subscribers.values(), now);
         drop(state);
 
         shared.appended.send_replace(());
     }
 
+    /// The message with a key, if it is in a log.
+    pub(crate) fn find(&self, key: Key) -> Option<(Message, Stored)> {
+        Topic::ALL.into_iter().find_map(|topic| {
+            let state = lock(&self.of(topic).state);
+            state.log.find(key).map(|it| (it.message.clone(), it.stored.clone()))
+        })
+    }
+
+    /// The memory that the messages of all logs take, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        Topic::ALL.into_iter().map(|topic| lock(&self.of(topic).state).log.bytes()).sum()
+    }
+
     /// Evicts old messages. Returns the number of messages that the slowest subscriber has not read.
     pub(crate) fn on_tick(&self, topic: Topic, now: Instant) -> u64 {
-        let mut state = lock(&self.of(topic).state);
-        state.trim(now);
-        state.subscribers.values().map(|cursor| state.log.unread(cursor)).max().unwrap_or(0)
+        let State { log, subscribers, .. } = &mut *lock(&self.of(topic).state);
+        log.trim(&subscribers.values(), now);
+        subscribers.values().map(|cursor| log.unread(cursor)).max().unwrap_or(0)
+    }
+
+    /// Gives a gap to the readers that a lost message concerns.
+    pub(crate) fn report_loss(&self, topic: Topic, head: Head, now: Instant) {
+        lock(&self.of(topic).state).log.interrupt(head, now);
+    }
+
+    /// Gives a gap to all readers. While `is_cut_off` holds, each page and each message has one.
+    pub(crate) fn interrupt(&self, is_cut_off: bool, now: Instant) {
+        for topic in Topic::ALL {
+            let log = &mut lock(&self.of(topic).state).log;
+            log.interrupt(Head::default(), now);
+            log.is_cut_off = is_cut_off;
+        }
     }
 
     /// Withholds the logged messages of an author from all readers.
@@ -184,9 +236,7 @@ impl LogWriter {
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
-        for topic in Topic::ALL {
-            lock(&self.of(topic).state).log.interrupt();
-        }
+        self.interrupt(false, Instant::now());
     }
 }
 
@@ -249,14 +299,10 @@ impl Drop for Subscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::peer_id_of;
+    use crate::message_log::tests::arrival;
 
     fn append(writer: &LogWriter, size: usize) {
-        let author = peer_id_of(&[1; 32]).unwrap();
-        let payload = vec![0; size].into();
-        let message =
-            Message { topic: Topic::Tasks, author, author_key: [1; 32], created_ms: 0, payload };
-        writer.append(message, false, Instant::now());
+        writer.append(arrival(rand::random(), vec![0; size]), Instant::now());
     }
 
     #[tokio::test]

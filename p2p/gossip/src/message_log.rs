@@ -1,30 +1,52 @@
 //! The recent messages of one topic, in the order of their arrival. The caller passes the time.
 //!
-//! All readers share the log; each is only a [`Cursor`]. Received messages and this node's own are
-//! limited separately, so that publishing costs a subscriber no message.
+//! All readers share the log; each is only a [`Cursor`]. Peers catch up from it too. Received messages and this node's
+//! own are limited separately, so that publishing costs a subscriber no message. Among the received ones, each author
+//! has its [share](crate::shares).
 
+mod losses;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-use crate::{Message, PeerId};
+use crate::{
+    Message, PeerId,
+    shares::{Owner, Shares},
+    stored::{Head, Key, Stored},
+};
+use losses::Losses;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, HashMap},
     fmt,
     str::FromStr,
     time::{Duration, Instant},
 };
 use thiserror::Error;
 
+/// Bytes that an entry takes beside its signed envelope.
+const ENTRY_BYTES: usize = 512;
+
 /// A place in a log. As text it is opaque to applications.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// Random id of the log, which differs between topics, nodes and starts of a node.
     log: u64,
-    /// Number of times that the overlay has stopped.
+    /// Number of times that messages may have failed to get into the log.
     interruptions: u64,
     /// Numbers of messages before this place.
     received: u64,
     own: u64,
+}
+
+impl Position {
+    /// Number of messages before this place, which is also the number of the last one.
+    fn number(self) -> u64 {
+        self.received.saturating_add(self.own)
+    }
+
+    /// Number of own messages before this place, or of received ones.
+    fn count(self, is_own: bool) -> u64 {
+        if is_own { self.own } else { self.received }
+    }
 }
 
 /// A text that is not a [`Position`].
@@ -108,59 +130,69 @@ impl Cursor {
         position.received = position.received.max(message.received);
         position.own = position.own.max(message.own);
     }
-
-    /// Notes a gap if the overlay has stopped between this cursor and `next`.
-    fn check_interruptions(&mut self, next: Position) {
-        self.progress.has_gap |= self.progress.position.interruptions != next.interruptions;
-        self.progress.position.interruptions = next.interruptions;
-    }
 }
 
 /// Limits of the received messages in a log, and the same of this node's own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    pub(crate) messages: usize,
-    /// Bytes of payload. Like `age`, it spares messages that a subscriber has not read yet.
+    /// Number of the newest messages that readers get.
+    pub(crate) readable: u64,
+    /// Number of the newest messages that stay beyond `bytes` and `age` while a subscriber has not read them.
+    pub(crate) spared: u64,
     pub(crate) bytes: usize,
     pub(crate) age: Duration,
 }
 
+/// A message that has passed all checks.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) message: Message,
+    pub(crate) stored: Stored,
+    /// Whether its author is bound to an account.
+    pub(crate) is_bound: bool,
+    pub(crate) is_own: bool,
+    /// Whether its author is banned, so that only peers get it.
+    pub(crate) is_hidden: bool,
+}
+
+impl Arrival {
+    fn owner(&self) -> Owner {
+        Owner { key: self.message.author_key, is_bound: self.is_bound }
+    }
+
+    /// The memory that it takes in a log, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.stored.data.len() + ENTRY_BYTES
+    }
+}
+
 struct Entry {
-    message: Message,
+    arrival: Arrival,
     /// The place behind it.
     position: Position,
     arrived: Instant,
-    /// Whether its author was banned afterwards.
-    is_hidden: bool,
+}
+
+impl Entry {
+    /// The place before it.
+    fn start(&self) -> Position {
+        let own = u64::from(self.arrival.is_own);
+        let received = 1 - own;
+        let end = self.position;
+        Position { received: end.received - received, own: end.own - own, ..end }
+    }
 }
 
 /// The received messages, or this node's own.
-#[derive(Default)]
 struct Lane {
-    entries: VecDeque<Entry>,
-    /// Number of messages that have left it.
-    evicted: u64,
-    bytes: usize,
+    shares: Shares<u64>,
+    len: u64,
+    evictions: Losses,
 }
 
 impl Lane {
-    /// The entry that follows `count` messages.
-    fn after(&self, count: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(count.checked_sub(self.evicted)?).ok()?)
-    }
-
-    /// Applies the limits. `is_read` says whether all subscribers are behind the message with an index.
-    fn trim(&mut self, limits: Limits, is_read: impl Fn(u64) -> bool, now: Instant) {
-        while let Some(oldest) = self.entries.front() {
-            let is_surplus = self.bytes > limits.bytes || now - oldest.arrived > limits.age;
-            if self.entries.len() <= limits.messages && !(is_surplus && is_read(self.evicted)) {
-                return;
-            }
-
-            self.bytes -= oldest.message.payload.len();
-            self.evicted += 1;
-            self.entries.pop_front();
-        }
+    fn new() -> Self {
+        Self { shares: Shares::new(), len: 0, evictions: Losses::default() }
     }
 }
 
@@ -168,55 +200,141 @@ impl Lane {
 pub(crate) struct MessageLog {
     limits: Limits,
     end: Position,
+    /// By their numbers. Evictions leave holes.
+    entries: BTreeMap<u64, Box<Entry>>,
+    numbers: HashMap<Key, u64>,
     received: Lane,
     own: Lane,
+    interruptions: Losses,
+    /// Whether the node is known to miss messages at present.
+    pub(crate) is_cut_off: bool,
 }
 
 impl MessageLog {
     pub(crate) fn new(id: u64, limits: Limits) -> Self {
-        let end = Position { log: id, ..Position::default() };
-        Self { limits, end, received: Lane::default(), own: Lane::default() }
+        Self {
+            limits,
+            end: Position { log: id, ..Position::default() },
+            entries: BTreeMap::new(),
+            numbers: HashMap::new(),
+            received: Lane::new(),
+            own: Lane::new(),
+            interruptions: Losses::default(),
+            is_cut_off: false,
+        }
     }
 
-    /// Adds a message. Call [`Self::trim`] afterwards.
-    pub(crate) fn append(&mut self, message: Message, is_own: bool, now: Instant) {
-        let count = if is_own { &mut self.end.own } else { &mut self.end.received };
+    fn lane_mut(&mut self, is_own: bool) -> &mut Lane {
+        if is_own { &mut self.own } else { &mut self.received }
+    }
+
+    /// Adds a message, and evicts those beyond the limit of bytes.
+    pub(crate) fn append<'a>(
+        &mut self,
+        arrival: Arrival,
+        subscribers: &(impl Iterator<Item = &'a Cursor> + Clone),
+        now: Instant,
+    ) {
+        let count = if arrival.is_own { &mut self.end.own } else { &mut self.end.received };
         *count += 1;
 
-        let lane = if is_own { &mut self.own } else { &mut self.received };
-        lane.bytes += message.payload.len();
-        lane.entries.push_back(Entry {
-            message,
-            position: self.end,
-            arrived: now,
-            is_hidden: false,
-        });
+        let number = self.end.number();
+        let lane = self.lane_mut(arrival.is_own);
+        lane.shares.add(arrival.owner(), number, arrival.bytes());
+        lane.len += 1;
+        self.numbers.insert(arrival.stored.key, number);
+        self.entries.insert(number, Box::new(Entry { arrival, position: self.end, arrived: now }));
+        self.evict_surplus(subscribers, now);
     }
 
-    /// Evicts the messages beyond the limits.
+    /// Evicts the messages beyond all limits.
     pub(crate) fn trim<'a>(
         &mut self,
         subscribers: &(impl Iterator<Item = &'a Cursor> + Clone),
         now: Instant,
     ) {
-        let is_read = |index| subscribers.clone().all(|it| it.progress.position.received > index);
-        self.received.trim(self.limits, is_read, now);
+        let old = self.entries.iter().take_while(|(_, it)| now - it.arrived > self.limits.age);
+        let old = old.map(|(number, _)| *number).filter(|it| !self.is_spared(*it, subscribers));
+        for number in old.collect::<Vec<_>>() {
+            self.evict(number, now);
+        }
+        self.evict_surplus(subscribers, now);
 
-        let of_own = subscribers.clone().filter(|it| it.filter.has_own);
-        let is_read = |index| of_own.clone().all(|it| it.progress.position.own > index);
-        self.own.trim(self.limits, is_read, now);
+        self.numbers.shrink_to(2 * self.numbers.len());
+        for losses in
+            [&mut self.received.evictions, &mut self.own.evictions, &mut self.interruptions]
+        {
+            losses.trim(now);
+        }
     }
 
-    /// Notes that the overlay has stopped, so that messages will be missing here.
-    pub(crate) fn interrupt(&mut self) {
+    fn evict_surplus<'a>(
+        &mut self,
+        subscribers: &(impl Iterator<Item = &'a Cursor> + Clone),
+        now: Instant,
+    ) {
+        let limit = self.limits.bytes;
+        for is_own in [false, true] {
+            while let Some(number) = self.lane_mut(is_own).shares.surplus(limit)
+                && !self.is_spared(number, subscribers)
+            {
+                self.evict(number, now);
+            }
+        }
+    }
+
+    fn is_spared<'a>(
+        &self,
+        number: u64,
+        subscribers: &(impl Iterator<Item = &'a Cursor> + Clone),
+    ) -> bool {
+        let Some(entry) = self.entries.get(&number) else { return false };
+        let mut readers =
+            subscribers.clone().filter(|it| it.filter.has_own || !entry.arrival.is_own);
+        self.newer_than(entry) < self.limits.spared
+            && readers.any(|it| it.progress.position.number() < number)
+    }
+
+    /// Number of messages that have arrived in an entry's lane after it.
+    fn newer_than(&self, entry: &Entry) -> u64 {
+        let is_own = entry.arrival.is_own;
+        self.end.count(is_own) - entry.position.count(is_own)
+    }
+
+    fn evict(&mut self, number: u64, now: Instant) {
+        let Some(entry) = self.entries.remove(&number) else { return };
+        let arrival = entry.arrival;
+        self.numbers.remove(&arrival.stored.key);
+
+        let lane = self.lane_mut(arrival.is_own);
+        lane.shares.remove(arrival.owner(), number, arrival.bytes());
+        lane.len -= 1;
+        if !arrival.is_hidden {
+            lane.evictions.record(number, Head::of(&arrival.message.payload), now);
+        }
+    }
+
+    /// Notes that messages with this head will be missing here.
+    pub(crate) fn interrupt(&mut self, head: Head, now: Instant) {
         self.end.interruptions += 1;
+        self.interruptions.record(self.end.interruptions, head, now);
     }
 
     /// Withholds the messages of an author from all readers.
     pub(crate) fn hide(&mut self, author: &PeerId) {
-        for entry in &mut self.received.entries {
-            entry.is_hidden |= entry.message.author == *author;
+        for arrival in self.entries.values_mut().map(|entry| &mut entry.arrival) {
+            arrival.is_hidden |= !arrival.is_own && arrival.message.author == *author;
         }
+    }
+
+    /// The message with a key, if it is in the log.
+    pub(crate) fn find(&self, key: Key) -> Option<&Arrival> {
+        Some(&self.entries.get(self.numbers.get(&key)?)?.arrival)
+    }
+
+    /// The memory that all messages take, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.received.shares.bytes() + self.own.shares.bytes()
     }
 
     /// Creates a reader.
@@ -239,52 +357,59 @@ impl MessageLog {
 
     fn contains(&self, position: Position) -> bool {
         let end = self.end;
-        position.log == end.log && position.received <= end.received && position.own <= end.own
+        position.log == end.log
+            && position.interruptions <= end.interruptions
+            && position.received <= end.received
+            && position.own <= end.own
     }
 
     /// Moves a cursor to its next message, and returns that without consuming it.
     pub(crate) fn peek(&self, cursor: &mut Cursor) -> Option<Delivery> {
-        self.skip_evicted(cursor);
+        cursor.progress.has_gap |= self.is_cut_off;
 
-        while let Some(entry) = self.entry_at(cursor) {
-            cursor.check_interruptions(entry.position);
-            if !entry.is_hidden && entry.message.payload.starts_with(&cursor.filter.prefix) {
+        for (_, entry) in self.entries.range(cursor.progress.position.number() + 1..) {
+            self.skip_lost(cursor, entry.start());
+            let Arrival { message, is_own, is_hidden, .. } = &entry.arrival;
+            let is_counted = cursor.filter.has_own || !is_own;
+            let is_wanted =
+                is_counted && !is_hidden && message.payload.starts_with(&cursor.filter.prefix);
+
+            if self.newer_than(entry) >= self.limits.readable {
+                cursor.progress.missed += u64::from(is_counted);
+                cursor.progress.has_gap |= is_wanted;
+            } else if is_wanted {
                 let progress = Progress { position: entry.position, ..cursor.progress };
-                return Some(Delivery { message: entry.message.clone(), progress });
+                return Some(Delivery { message: message.clone(), progress });
             }
             cursor.move_behind(entry.position);
         }
 
-        cursor.check_interruptions(self.end);
-        cursor.move_behind(self.end);
+        self.skip_lost(cursor, self.end);
         None
     }
 
-    fn skip_evicted(&self, cursor: &mut Cursor) {
-        let position = cursor.progress.position;
-        let mut missed = self.received.evicted.saturating_sub(position.received);
-        if cursor.filter.has_own {
-            missed += self.own.evicted.saturating_sub(position.own);
+    /// Moves a cursor to a place before which the log has no message for it.
+    fn skip_lost(&self, cursor: &mut Cursor, next: Position) {
+        let Cursor { filter, progress } = cursor;
+        let at = std::mem::replace(&mut progress.position, next);
+        progress.has_gap |=
+            self.interruptions.concerns(at.interruptions, next.interruptions, &filter.prefix);
+
+        let mut skip = |lane: &Lane, is_own| {
+            let missed = next.count(is_own).saturating_sub(at.count(is_own));
+            progress.missed += missed;
+            progress.has_gap |=
+                missed > 0 && lane.evictions.concerns(at.number(), next.number(), &filter.prefix);
+        };
+        skip(&self.received, false);
+        if filter.has_own {
+            skip(&self.own, true);
         }
-
-        cursor.progress.missed += missed;
-        cursor.progress.has_gap |= missed > 0;
-        cursor.move_behind(Position {
-            received: self.received.evicted,
-            own: self.own.evicted,
-            ..position
-        });
     }
 
-    fn entry_at(&self, cursor: &Cursor) -> Option<&Entry> {
-        let position = cursor.progress.position;
-        let received = self.received.after(position.received);
-        let own = self.own.after(position.own).filter(|_| cursor.filter.has_own);
-        received.into_iter().chain(own).min_by_key(|it| it.position.received + it.position.own)
-    }
-
-    /// Number of received messages in the log that a reader has not come to yet.
+    /// Number of received messages in the log that a reader has not come to yet, at most.
     pub(crate) fn unread(&self, cursor: &Cursor) -> u64 {
-        self.end.received - cursor.progress.position.received.max(self.received.evicted)
+        let behind = self.end.received - cursor.progress.position.received;
+        behind.min(self.received.len).min(self.limits.readable)
     }
 }

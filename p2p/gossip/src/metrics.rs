@@ -16,6 +16,8 @@ pub(crate) struct TopicMetrics {
     pub(crate) bytes_sent: Counter<U64>,
     pub(crate) bytes_received: Counter<U64>,
     pub(crate) missed: Counter<U64>,
+    pub(crate) caught_up: Counter<U64>,
+    pub(crate) lost: Counter<U64>,
     pub(crate) validation: Histogram,
     pub(crate) message_bytes: Histogram,
     pub(crate) propagation: Histogram,
@@ -34,6 +36,8 @@ pub struct GossipMetrics {
     reopened: CounterVec<U64>,
     /// Streams closed because of too many unfinished messages.
     pub unfinished: Counter<U64>,
+    pub(crate) unfinished_bytes: Gauge<U64>,
+    pub(crate) pull_bytes_sent: Counter<U64>,
     unsent: CounterVec<U64>,
     pub(crate) unpublished: CounterVec<U64>,
     not_admitted: GaugeVec<U64>,
@@ -72,6 +76,14 @@ impl GossipMetrics {
             "gossipsub_messages_missed_total",
             "Messages that local subscribers missed because they were too slow",
         )?;
+        let caught_up = counters(
+            "gossipsub_messages_caught_up_total",
+            "Small messages that gossipsub has not brought, and that were requested from a neighbour",
+        )?;
+        let lost = counters(
+            "gossipsub_messages_lost_total",
+            "Messages that this node knows of and could not get from any peer",
+        )?;
         let validation = m.histograms(
             "gossipsub_validation_seconds",
             "Time to validate a message, waiting included",
@@ -108,6 +120,8 @@ impl GossipMetrics {
                 bytes_sent: bytes_sent.with_label_values(label),
                 bytes_received: bytes_received.with_label_values(label),
                 missed: missed.with_label_values(label),
+                caught_up: caught_up.with_label_values(label),
+                lost: lost.with_label_values(label),
                 validation: validation.with_label_values(label),
                 message_bytes: message_bytes.with_label_values(label),
                 propagation: propagation.with_label_values(label),
@@ -137,6 +151,14 @@ impl GossipMetrics {
             unfinished: m.counter(
                 "gossipsub_messages_unfinished_total",
                 "Large incoming messages that timed out",
+            )?,
+            unfinished_bytes: m.gauge(
+                "gossipsub_unfinished_bytes",
+                "Memory of the large messages whose pieces are still arriving",
+            )?,
+            pull_bytes_sent: m.counter(
+                "gossipsub_pull_bytes_sent_total",
+                "Bytes sent for large messages and for catching up",
             )?,
             unsent: m.counters(
                 "gossipsub_messages_unsent_total",
@@ -203,6 +225,7 @@ impl GossipMetrics {
 
     /// Resets the gauges when the overlay has stopped.
     pub fn ended(&self) {
+        self.unfinished_bytes.set(0);
         for topic in Topic::ALL {
             let metrics = self.topics.of(topic);
             for gauge in [&metrics.mesh_size, &metrics.validating, &metrics.backlog] {

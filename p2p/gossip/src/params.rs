@@ -103,7 +103,14 @@ pub fn behaviour(
         behaviour.subscribe(&topic.ident()).map_err(|e| setup(e.to_string()))?;
     }
     let largest = config.max_payload_on(channel) + envelope::OVERHEAD;
-    Ok(instrumented::InstrumentedGossipsub::new(behaviour, channel, largest, metrics.clone()))
+    Ok(instrumented::InstrumentedGossipsub::new(
+        behaviour,
+        channel,
+        largest,
+        identity.peer_id(),
+        config.heartbeat,
+        metrics.clone(),
+    ))
 }
 
 /// Maximum length of a received RPC in bytes; a longer one closes the stream.

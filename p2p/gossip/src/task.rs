@@ -1,35 +1,37 @@
-//! Gossip within the overlay's task: handles commands and gossipsub's events, reports validation
-//! results and delivers messages.
+//! Gossip within the overlay's task: its state, and the handling of commands, events and time.
 
 mod peers;
 mod publish;
+mod pull;
+mod receive;
 
 use super::{
     Channel, Command, Config, GossipEvent, GossipMetrics, LogWriter, MeshRefusal, Publication,
     Topic,
+    author_rates::AuthorRateLimiter,
     creation_times::CreationTimes,
     fault_ledger::{FaultLedger, guilt_of},
     forward_queue::{ForwardQueue, PendingForward},
     health::TopicHealth,
     instrumented::InstrumentedGossipsub,
+    isolation::Isolation,
     mesh_admission::Topics,
     near::NearPeers,
     outbox::Outbox,
-    params::{self, as_f64},
+    params,
+    pull::{Exchange, PullBehaviour},
     ring::{DirectPeers, Position, Role},
+    stored::MAX_SMALL_PAYLOAD,
     topic::ByTopic,
     unwanted_messages::UnwantedRate,
-    validate::{Reason, ValidationJob, Verdict, millis},
-    validation_queue::{ValidatedMessage, ValidationQueue, ValidationWorker, validation_queue},
+    validate::{MessageValidator, Reason, millis},
+    validation_queue::{ValidationQueue, ValidationWorker, validation_queue},
 };
 use crate::{
     AddressPolicy, Identity, OverlayKey, PeerId, Protocols, Reputation, address::SourcePrefix,
     identity::key_of, metrics_builder::gauge,
 };
-use libp2p::{
-    bytes::Bytes,
-    gossipsub::{self, Event, MessageAcceptance, MessageId},
-};
+use libp2p::gossipsub::{Event, MessageAcceptance};
 use lru::LruCache;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -44,12 +46,14 @@ use std::{
 /// [`Config::mesh_per_group`]. At most half of a mesh.
 const PER_GROUP: usize = 2;
 
-/// Both gossipsub behaviours, selected by topic or channel.
+/// Both gossipsub behaviours, selected by topic or channel, and that of the pull protocol.
 pub struct Behaviours<'a> {
     /// The behaviour of the control topics.
     pub control: &'a mut InstrumentedGossipsub,
     /// The behaviour of topic `video`.
     pub bulk: &'a mut InstrumentedGossipsub,
+    /// The behaviour for large and missed messages.
+    pub pull: &'a mut PullBehaviour,
 }
 
 impl Behaviours<'_> {
@@ -104,6 +108,8 @@ pub struct GossipDeps<'a> {
     pub chain: &'a Protocols,
     /// Reputation from the chain.
     pub reputation: Arc<dyn Reputation>,
+    /// Whether the node knows of others, so that it misses messages while it has no peer.
+    pub has_bootnodes: bool,
     /// Metrics of gossip.
     pub metrics: GossipMetrics,
 }
@@ -139,6 +145,10 @@ pub struct Gossip {
     metrics: GossipMetrics,
     logs: LogWriter,
     validation: ValidationQueue,
+    validator: MessageValidator,
+    limiter: AuthorRateLimiter,
+    exchange: Exchange,
+    isolation: Isolation,
     /// Connected peers, bounded by the connection limit.
     peers: HashMap<PeerId, GossipPeer>,
     /// Number of connected subscribers of each topic.
@@ -171,9 +181,10 @@ impl Gossip {
         logs: LogWriter,
         now: Instant,
     ) -> (Self, ValidationWorker) {
-        let GossipDeps { policy, identity, chain, reputation, metrics } = deps;
-        let (validation, worker) =
-            validation_queue(&config, chain.clone(), identity.key(), reputation.clone());
+        let GossipDeps { policy, identity, chain, reputation, has_bootnodes, metrics } = deps;
+        let validator =
+            MessageValidator::new(&config, chain.clone(), identity.key(), reputation.clone());
+        let (validation, worker) = validation_queue(&config, validator.clone());
         let (entries, half_life) = (config.ledger_size, config.ledger_half_life);
         let rights = publish::rights_of(&identity.key(), &*reputation);
         let position = Position::of(&identity.peer_id());
@@ -186,8 +197,12 @@ impl Gossip {
                 .or((policy == AddressPolicy::Global).then_some(PER_GROUP)),
             reputation,
             metrics,
+            exchange: Exchange::new(identity.peer_id(), config.unfinished_bytes, &logs, now),
             logs,
             validation,
+            validator,
+            limiter: AuthorRateLimiter::new(&config),
+            isolation: Isolation::new(has_bootnodes),
             peers: HashMap::new(),
             subscribers: ByTopic::new(|_| 0),
             forward_queues: ForwardQueue::of_channels(&config, now, &mut rand::rng()),
@@ -267,7 +282,14 @@ impl Gossip {
         };
         match event {
             Event::Message { propagation_source, message_id, message } => {
-                self.on_message(channel, propagation_source, message_id, message, behaviours, now);
+                self.on_message(
+                    channel,
+                    propagation_source,
+                    message_id,
+                    message,
+                    &mut behaviours,
+                    now,
+                );
             }
             Event::Subscribed { peer_id, topic, .. } => self.on_subscribed(&peer_id, &topic, true),
             Event::Unsubscribed { peer_id, topic } => self.on_subscribed(&peer_id, &topic, false),
@@ -286,122 +308,14 @@ impl Gossip {
                     "gossip messages dropped for a slow peer"
                 );
                 self.metrics.unsent(channel, unsent);
-            }
-        }
-    }
-
-    fn on_message(
-        &mut self,
-        channel: Channel,
-        from: PeerId,
-        id: MessageId,
-        message: gossipsub::Message,
-        mut behaviours: Behaviours<'_>,
-        now: Instant,
-    ) {
-        let behaviour = behaviours.of(channel).inner_mut();
-        let Some(topic) = Topic::from_hash(&message.topic) else {
-            // The wrapper removes messages on other topics before gossipsub sees them.
-            behaviour.report_message_validation_result(&id, &from, MessageAcceptance::Ignore);
-            return;
-        };
-        let metrics = self.metrics.topics.of(topic);
-        metrics.received.inc();
-        metrics.message_bytes.observe(as_f64(message.data.len()));
-        let author = message.source.unwrap_or(from);
-        let data = Bytes::from(message.data);
-        let job = ValidationJob { topic, from, author, id, data, received: now };
-        match self.validation.submit(job) {
-            Ok(()) => metrics.validating.inc(),
-            Err(ValidationJob { id, .. }) => {
-                behaviour.report_message_validation_result(&id, &from, MessageAcceptance::Ignore);
-                self.refused(Some(topic), Reason::Overloaded, &from, now);
-            }
-        }
-    }
-
-    /// The next validation results; `None` once the worker has ended. Cancel safe.
-    pub async fn next_results(&mut self) -> Option<Vec<ValidatedMessage>> {
-        self.validation.next_results().await
-    }
-
-    /// Handles validation results: delivers accepted messages and reports all results to gossipsub.
-    pub fn on_results(
-        &mut self,
-        batch: Vec<ValidatedMessage>,
-        is_banned: impl Fn(&PeerId) -> bool,
-        mut behaviours: Behaviours<'_>,
-        now: Instant,
-        now_ms: u64,
-    ) {
-        for ValidatedMessage { job, outcome } in batch {
-            let metrics = self.metrics.topics.of(job.topic);
-            metrics.validating.dec();
-            metrics.validation.observe(now.saturating_duration_since(job.received).as_secs_f64());
-            let channel = job.topic.channel();
-            let mut report = |acceptance| {
-                let behaviour = behaviours.of(channel).inner_mut();
-                behaviour.report_message_validation_result(&job.id, &job.from, acceptance);
-            };
-            match outcome {
-                Verdict::Accept(message) => {
-                    self.last_accepted = Some(now);
-                    if job.topic.needs_validator() {
-                        self.last_accepted_vote = Some(now);
-                    }
-                    let size = message.payload.len();
-                    if self.reputation.standing(&message.author_key).is_none() {
-                        self.outbox.on_unbound_message(size, now);
-                    }
-                    let [control, bulk] = &mut self.forward_queues;
-                    let queue = if channel == Channel::Control { control } else { bulk };
-                    queue.push(
-                        PendingForward { id: job.id, from: job.from, topic: job.topic, size },
-                        now,
-                    );
-
-                    let age_ms = now_ms.saturating_sub(message.created_ms);
-                    metrics.propagation.observe(Duration::from_millis(age_ms).as_secs_f64());
-                    self.count_sent(job.topic, job.data.len());
-                    // It is still forwarded, since one operator's ban must not thin the mesh of others.
-                    if !is_banned(&message.author) {
-                        self.logs.append(message, false, now);
-                    }
-                }
-                Verdict::Ignore(reason) => {
-                    report(MessageAcceptance::Ignore);
-                    self.refused(Some(job.topic), reason, &job.from, now);
-                    // The sender cannot know how much of their rate limits others have used. It can
-                    // detect all other reasons itself.
-                    let is_detectable = reason != Reason::Allowance || job.author == job.from;
-                    // If no vote was accepted recently, this node's list of validators may be
-                    // outdated.
-                    let last_accepted = match reason {
-                        Reason::NotValidator => self.last_accepted_vote,
-                        _ => self.last_accepted,
-                    };
-                    // Only peers with such messages get an entry.
-                    if is_detectable
-                        && self
-                            .unwanted
-                            .get_or_insert_mut(job.from, UnwantedRate::default)
-                            .record(last_accepted, now)
-                    {
-                        self.record_fault(&job.from, &mut behaviours, now);
-                    }
-                }
-                Verdict::Reject(reason) => {
-                    report(MessageAcceptance::Reject);
-                    self.refused(Some(job.topic), reason, &job.from, now);
-                    self.record_fault(&job.from, &mut behaviours, now);
-                }
+                self.exchange.compare_with(&peer_id);
             }
         }
     }
 
     /// Sends and forwards the messages that are due. Returns whether there were any.
     pub fn advance(&mut self, mut behaviours: Behaviours<'_>, now: Instant, now_ms: u64) -> bool {
-        let is_due = self.wakes_at(now).is_some_and(|at| at <= now);
+        let is_due = self.sends_at(now).is_some_and(|at| at <= now);
         if is_due {
             self.select_direct_peers(&mut behaviours, now);
         }
@@ -414,17 +328,25 @@ impl Gossip {
             {
                 let mut recipients = self.direct.recipients(topic, size, now);
                 recipients.extend(self.near.recipients(size));
+                if size > MAX_SMALL_PAYLOAD {
+                    behaviour.spare_pulling_peers(id.clone(), now);
+                }
                 // gossipsub sends an accepted message to the peers that have not sent it.
                 behaviour.with_recipients(&recipients, |inner| {
                     inner.report_message_validation_result(&id, &from, MessageAcceptance::Accept)
                 });
             }
         }
+        self.with_exchange(&mut behaviours, now, now_ms, |exchange, cx| exchange.advance(cx));
         is_due
     }
 
-    /// When to call [`Self::advance`] next, if a message waits.
+    /// When to call [`Self::advance`] next, if a message or a request waits.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
+        self.sends_at(now).into_iter().chain(self.exchange.wakes_at()).min()
+    }
+
+    fn sends_at(&self, now: Instant) -> Option<Instant> {
         let batches = self.forward_queues.iter().filter_map(ForwardQueue::wakes_at);
         batches.chain(self.outbox.wakes_at(now)).min()
     }
@@ -444,9 +366,15 @@ impl Gossip {
         }
     }
 
-    /// Does the periodic work: updates scores and metrics, and forgets old faults. `is_member` says
+    /// Does the periodic work: updates scores and metrics, forgets old faults, and sends summaries. `is_member` says
     /// whether this node serves the directory.
-    pub fn on_tick(&mut self, mut behaviours: Behaviours<'_>, is_member: bool, now: Instant) {
+    pub fn on_tick(
+        &mut self,
+        mut behaviours: Behaviours<'_>,
+        is_member: bool,
+        now: Instant,
+        now_ms: u64,
+    ) {
         self.is_member = is_member;
         self.faults.remove_forgiven(now);
         self.bad_sources.remove_forgiven(now);
@@ -469,6 +397,12 @@ impl Gossip {
                 );
             }
         }
-        self.apply_scores(behaviours, now);
+        self.update_scores(&mut behaviours, now);
+
+        self.check_isolation(now);
+        self.logs.history().trim(now_ms);
+        self.select_neighbours(&behaviours);
+        self.with_exchange(&mut behaviours, now, now_ms, |exchange, cx| exchange.on_tick(cx));
+        self.metrics.unfinished_bytes.set(gauge(self.exchange.unfinished_bytes()));
     }
 }

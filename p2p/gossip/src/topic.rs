@@ -1,6 +1,7 @@
 //! The gossip topics, fixed by the protocol.
 
 use super::{AnnouncementError, ContentAnnouncement};
+use codec::{Decode, Encode};
 use libp2p::gossipsub::{IdentTopic, TopicHash};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -26,7 +27,9 @@ impl Channel {
 }
 
 /// A gossip topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Topic {
     /// Recipes for content, for use by other programs.

@@ -2,20 +2,47 @@
 //!
 //! gossipsub has already checked that the message is new. The remaining checks are whether the
 //! author may publish on the topic, the envelope's format and age, and last, because it takes
-//! longest, the author's signature. Only valid messages count towards the author's rate limit.
+//! longest, the author's signature. Only valid messages count towards the author's rate limit. An offer
+//! of a large message passes the same checks.
 //!
 //! Rejecting lowers the score of the peer that forwarded the message, so it is for faults that
 //! every honest peer detects, such as a malformed envelope.
 //! Honest peers may disagree on the time and on the current validators; such messages are only
 //! ignored.
 
-use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic, author_rates::AuthorRateLimiter};
-use crate::{OverlayKey, PeerId, Protocols, Reputation, identity::key_of};
+use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic};
+use crate::{
+    OverlayKey, PeerId, Protocols, Reputation,
+    envelope::{Header, hash_prefix, is_signature_of},
+    identity::key_of,
+    message_log::Arrival,
+    pubsub_signature::PubsubSignature,
+    pull::Pieces,
+    stored::{Key, MAX_SMALL_PAYLOAD, Stored},
+};
 use libp2p::{bytes::Bytes, gossipsub::MessageId};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+
+/// The way by which a message has come.
+#[derive(Clone, Debug)]
+pub(crate) enum Origin {
+    Gossipsub(MessageId),
+    CatchUp(Key),
+    Pieces(Key),
+}
+
+impl Origin {
+    /// The key under which a pulled message was requested.
+    pub(crate) fn key(&self) -> Option<Key> {
+        match self {
+            Self::Gossipsub(_) => None,
+            Self::CatchUp(key) | Self::Pieces(key) => Some(*key),
+        }
+    }
+}
 
 /// A message to validate.
 #[derive(Debug)]
@@ -24,21 +51,30 @@ pub(crate) struct ValidationJob {
     /// The peer that forwarded it.
     pub(crate) from: PeerId,
     pub(crate) author: PeerId,
-    pub(crate) id: MessageId,
+    pub(crate) origin: Origin,
     /// The signed envelope.
     pub(crate) data: Bytes,
+    /// Candidates for gossipsub's signature of a large message.
+    pub(crate) pubsub: Vec<PubsubSignature>,
     pub(crate) received: Instant,
 }
 
-/// Result of validating a message.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Verdict {
-    /// Deliver and forward.
-    Accept(Message),
+/// What happens to a message that is not valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
     /// Drop without a penalty.
     Ignore(Reason),
     /// Drop and penalise the peer that forwarded it.
     Reject(Reason),
+}
+
+impl From<EnvelopeError> for Refusal {
+    fn from(error: EnvelopeError) -> Self {
+        match error {
+            EnvelopeError::Malformed => Self::Reject(Reason::Malformed),
+            EnvelopeError::Version(_) => Self::Ignore(Reason::UnknownVersion),
+        }
+    }
 }
 
 /// Why a message is dropped.
@@ -121,12 +157,12 @@ impl Reason {
 }
 
 /// Validates single messages. The caller passes the time.
+#[derive(Clone)]
 pub(crate) struct MessageValidator {
     config: Config,
     chain: Protocols,
     own_key: OverlayKey,
     reputation: Arc<dyn Reputation>,
-    rate_limiter: AuthorRateLimiter,
 }
 
 impl MessageValidator {
@@ -136,61 +172,110 @@ impl MessageValidator {
         own_key: OverlayKey,
         reputation: Arc<dyn Reputation>,
     ) -> Self {
-        let rate_limiter = AuthorRateLimiter::new(config);
-        Self { config: config.clone(), chain, own_key, reputation, rate_limiter }
+        Self { config: config.clone(), chain, own_key, reputation }
     }
 
-    /// Validates a message. `now_ms` is in milliseconds since the Unix epoch.
-    pub(crate) fn validate(&mut self, job: &ValidationJob, now: Instant, now_ms: u64) -> Verdict {
-        let Some(author) = key_of(&job.author) else {
-            return Verdict::Reject(Reason::AuthorKeyType);
-        };
-        // Cheap checks of the author come first, so that a refused message is not parsed.
-        let standing = self.reputation.standing(&author);
+    pub(crate) fn chain(&self) -> &Protocols {
+        &self.chain
+    }
+
+    /// Checks that a key may publish on a topic, and returns whether it is bound.
+    pub(crate) fn check_author(&self, topic: Topic, author: &OverlayKey) -> Result<bool, Refusal> {
+        let standing = self.reputation.standing(author);
         if standing.is_some_and(|s| s.graylisted()) {
-            return Verdict::Ignore(Reason::AuthorGraylisted);
+            return Err(Refusal::Ignore(Reason::AuthorGraylisted));
         }
-        if job.topic.needs_validator() && !self.reputation.is_validator(&author) {
+        if topic.needs_validator() && !self.reputation.is_validator(author) {
             // Not rejected: a node that is behind has an outdated list of validators.
-            return Verdict::Ignore(Reason::NotValidator);
+            return Err(Refusal::Ignore(Reason::NotValidator));
         }
-        let envelope = match EnvelopeRef::parse(&job.data) {
-            Ok(envelope) => envelope,
-            Err(EnvelopeError::Malformed) => return Verdict::Reject(Reason::Malformed),
-            Err(EnvelopeError::Version(_)) => return Verdict::Ignore(Reason::UnknownVersion),
-        };
-        if envelope.created_ms > now_ms.saturating_add(millis(self.config.max_skew).into()) {
-            return Verdict::Ignore(Reason::Future);
+        Ok(standing.is_some())
+    }
+
+    /// Checks the times. `now_ms` is in milliseconds since the Unix epoch.
+    pub(crate) fn check_age(&self, header: Header, now_ms: u64) -> Result<(), Refusal> {
+        if header.created_ms > now_ms.saturating_add(millis(self.config.max_skew).into()) {
+            return Err(Refusal::Ignore(Reason::Future));
         }
-        if envelope.expires_ms(millis(self.config.max_ttl)) < now_ms {
-            return Verdict::Ignore(Reason::Expired);
+        if header.expires_ms(millis(self.config.max_ttl)) < now_ms {
+            return Err(Refusal::Ignore(Reason::Expired));
         }
-        if !job.topic.accepts_payload(envelope.payload) {
-            return Verdict::Reject(Reason::Malformed);
+        Ok(())
+    }
+
+    /// Checks length and format. Of a large payload, the beginning suffices.
+    pub(crate) fn check_payload(
+        &self,
+        topic: Topic,
+        header: Header,
+        payload: &[u8],
+    ) -> Result<(), Refusal> {
+        if header.payload_len > self.config.max_payload(topic) {
+            return Err(Refusal::Ignore(Reason::Oversized));
         }
-        if !envelope.is_signed_by(&author, &self.chain, job.topic.name()) {
-            return Verdict::Reject(Reason::WronglySigned);
+        if !topic.accepts_payload(payload) {
+            return Err(Refusal::Reject(Reason::Malformed));
+        }
+        Ok(())
+    }
+
+    /// Does all checks of a message.
+    pub(crate) fn validate(&self, job: &ValidationJob, now_ms: u64) -> Result<Arrival, Refusal> {
+        let topic = job.topic;
+        let author = key_of(&job.author).ok_or(Refusal::Reject(Reason::AuthorKeyType))?;
+        // Cheap checks of the author come first, so that a refused message is not parsed.
+        self.check_author(topic, &author)?;
+        let envelope = EnvelopeRef::parse(&job.data)?;
+        // Its offer has come in time.
+        if !matches!(job.origin, Origin::Pieces(_)) {
+            self.check_age(envelope.header(), now_ms)?;
+        }
+        self.check_payload(topic, envelope.header(), envelope.payload)?;
+
+        let hash = envelope.hash(&self.chain, topic.name());
+        if !is_signature_of(&author, &hash, envelope.signature) {
+            return Err(Refusal::Reject(Reason::WronglySigned));
         }
         // After the signature, so that forging such a message is penalised.
-        if author == self.own_key {
-            return Verdict::Ignore(Reason::OwnMessage);
+        if author == self.own_key && matches!(job.origin, Origin::Gossipsub(_)) {
+            return Err(Refusal::Ignore(Reason::OwnMessage));
         }
-        if !self.rate_limiter.take(
-            author,
-            standing.is_some(),
-            job.topic,
-            envelope.payload.len(),
-            now,
-        ) {
-            return Verdict::Ignore(Reason::Allowance);
-        }
-        Verdict::Accept(Message {
-            topic: job.topic,
+
+        let message = Message {
+            topic,
             author: job.author,
             author_key: author,
             created_ms: envelope.created_ms,
             payload: job.data.slice_ref(envelope.payload),
-        })
+        };
+        let pubsub = job.pubsub.iter().copied().find(|it| it.is_valid(&author, topic, &job.data));
+        Ok(self.arrival(message, &job.data, &envelope, pubsub))
+    }
+
+    /// Prepares a valid message for the log. `envelope` is the parsed `data`.
+    pub(crate) fn arrival(
+        &self,
+        message: Message,
+        data: &Bytes,
+        envelope: &EnvelopeRef<'_>,
+        pubsub: Option<PubsubSignature>,
+    ) -> Arrival {
+        let author = message.author_key;
+        let topic = message.topic.name();
+        let split = || Pieces::new(hash_prefix(&self.chain, topic), author, data, pubsub);
+        let pieces = (message.payload.len() > MAX_SMALL_PAYLOAD).then(split).flatten();
+        let hash = pieces
+            .as_ref()
+            .map_or_else(|| envelope.hash(&self.chain, topic), |it| it.offer.hash.into());
+
+        let stored = Stored {
+            key: Key::new(&author, &hash),
+            expires_ms: envelope.expires_ms(millis(self.config.max_ttl)),
+            data: data.clone(),
+            pieces: pieces.map(Arc::new),
+        };
+        let is_bound = self.reputation.standing(&author).is_some();
+        Arrival { message, stored, is_bound, is_own: author == self.own_key, is_hidden: false }
     }
 }
 
@@ -224,7 +309,8 @@ pub(crate) mod tests {
             topic: Topic::Tasks,
             from: author,
             author,
-            id: MessageId::new(b"id"),
+            origin: Origin::Gossipsub(MessageId::new(b"id")),
+            pubsub: Vec::new(),
             data: data.into(),
             received: Instant::now(),
         }
@@ -245,7 +331,7 @@ pub(crate) mod tests {
         signed_job(author, n.to_be_bytes().to_vec(), NOW, 1000)
     }
 
-    fn validator(config: &Config, chain: &Arc<StaticReputation>) -> MessageValidator {
+    pub(crate) fn validator(config: &Config, chain: &Arc<StaticReputation>) -> MessageValidator {
         MessageValidator::new(config, Protocols::new(&GENESIS), key(9), chain.clone())
     }
 
@@ -258,8 +344,8 @@ pub(crate) mod tests {
         ValidationJob { topic, ..job(1, data.to_vec()) }
     }
 
-    fn validate_now(job: ValidationJob, chain: &Arc<StaticReputation>) -> Verdict {
-        validator(&Config::default(), chain).validate(&job, Instant::now(), NOW)
+    fn validate_now(job: ValidationJob, chain: &Arc<StaticReputation>) -> Option<Refusal> {
+        validator(&Config::default(), chain).validate(&job, NOW).err()
     }
 
     #[test]
@@ -267,8 +353,8 @@ pub(crate) mod tests {
         let bytes = signed_envelope(Topic::Video, vec![2, 1], NOW - 5, 1000);
         let job = message(Topic::Video, &bytes);
         let data = job.data.clone();
-        let verdict = validate_now(job, &Arc::default());
-        let Verdict::Accept(view) = verdict else { panic!("{verdict:?}") };
+        let view =
+            validator(&Config::default(), &Arc::default()).validate(&job, NOW).unwrap().message;
         assert_eq!((view.created_ms, &view.payload[..]), (NOW - 5, &[2, 1][..]));
         assert!(data.as_ptr_range().contains(&view.payload.as_ptr()), "it is not copied");
     }
@@ -276,8 +362,8 @@ pub(crate) mod tests {
     #[test]
     fn garbage_is_rejected_and_other_versions_ignored() {
         let verdict = |data| validate_now(message(Topic::Tasks, data), &Arc::default());
-        assert_eq!(verdict(&[1, 2, 3]), Verdict::Reject(Reason::Malformed));
-        assert_eq!(verdict(&[9, 2, 3]), Verdict::Ignore(Reason::UnknownVersion));
+        assert_eq!(verdict(&[1, 2, 3]), Some(Refusal::Reject(Reason::Malformed)));
+        assert_eq!(verdict(&[9, 2, 3]), Some(Refusal::Ignore(Reason::UnknownVersion)));
     }
 
     #[test]
@@ -287,9 +373,9 @@ pub(crate) mod tests {
         let on = |topic| {
             let bytes = signed_envelope(topic, truncated.clone(), NOW, 1000);
             match validate_now(message(topic, &bytes), &reputation) {
-                Verdict::Accept(_) => None,
-                Verdict::Ignore(reason) => panic!("ignored for {reason:?}"),
-                Verdict::Reject(reason) => Some(reason),
+                None => None,
+                Some(Refusal::Ignore(reason)) => panic!("ignored for {reason:?}"),
+                Some(Refusal::Reject(reason)) => Some(reason),
             }
         };
         assert_eq!((on(Topic::Video), on(Topic::Tasks)), (Some(Reason::Malformed), None));
@@ -301,9 +387,9 @@ pub(crate) mod tests {
         let at = |created_ms, ttl_ms| {
             let bytes = signed_envelope(Topic::Tasks, vec![], created_ms, ttl_ms);
             match validate_now(message(Topic::Tasks, &bytes), &reputation) {
-                Verdict::Accept(_) => None,
-                Verdict::Ignore(reason) => Some(reason),
-                Verdict::Reject(reason) => panic!("rejected for {reason:?}"),
+                None => None,
+                Some(Refusal::Ignore(reason)) => Some(reason),
+                Some(Refusal::Reject(reason)) => panic!("rejected for {reason:?}"),
             }
         };
         assert_eq!(at(NOW - 1001, 1000), Some(Reason::Expired));
@@ -319,9 +405,9 @@ pub(crate) mod tests {
         let bytes = signed_envelope(Topic::Bft, vec![], NOW, 1000);
         let reputation = Arc::new(StaticReputation::default());
         let vote = || message(Topic::Bft, &bytes);
-        assert_eq!(validate_now(vote(), &reputation), Verdict::Ignore(Reason::NotValidator));
+        assert_eq!(validate_now(vote(), &reputation), Some(Refusal::Ignore(Reason::NotValidator)));
         reputation.set_validator(key(1), true);
-        assert!(matches!(validate_now(vote(), &reputation), Verdict::Accept(_)));
+        assert_eq!(validate_now(vote(), &reputation), None);
     }
 
     #[test]
@@ -331,7 +417,7 @@ pub(crate) mod tests {
         reputation.set(key(1), Some(Standing { seeder: 0, ..Standing::NEUTRAL }));
         assert_eq!(
             validate_now(message(Topic::Video, &bytes), &reputation),
-            Verdict::Ignore(Reason::AuthorGraylisted)
+            Some(Refusal::Ignore(Reason::AuthorGraylisted))
         );
     }
 
@@ -339,7 +425,7 @@ pub(crate) mod tests {
     fn invalid_signature_is_rejected() {
         let reputation = Arc::new(StaticReputation::default());
         let bytes = signed_envelope(Topic::Video, vec![2], NOW, 1000);
-        let rejected = Verdict::Reject(Reason::WronglySigned);
+        let rejected = Some(Refusal::Reject(Reason::WronglySigned));
         let on_other_topic = message(Topic::Tasks, &bytes);
         assert_eq!(validate_now(on_other_topic, &reputation), rejected);
         let other = identity(2).peer_id();
@@ -356,52 +442,40 @@ pub(crate) mod tests {
         let rsa = libp2p::multihash::Multihash::wrap(0x12, &[1; 32]).unwrap();
         let author = PeerId::from_multihash(rsa).unwrap();
         let message = ValidationJob { author, ..message(Topic::Video, &bytes) };
-        assert_eq!(validate_now(message, &Arc::default()), Verdict::Reject(Reason::AuthorKeyType));
-    }
-
-    #[test]
-    fn bound_authors_have_a_higher_rate_limit() {
-        let chain = Arc::new(StaticReputation::default());
-        let config = Config { unbound_messages: 1, ..Config::default() };
-        let mut validator = validator(&config, &chain);
-        let now = Instant::now();
-        let mut accepted = |author| {
-            (0..600)
-                .map(|n| validator.validate(&envelope(author, n), now, NOW))
-                .filter(|verdict| matches!(verdict, Verdict::Accept(_)))
-                .count()
-        };
-        assert_eq!(accepted(1), 16);
-        chain.set(key(2), Some(Standing::NEUTRAL));
-        assert_eq!(accepted(2), 512);
-        let beyond = validator.validate(&envelope(1, 1000), now, NOW);
-        assert!(matches!(beyond, Verdict::Ignore(Reason::Allowance)), "{beyond:?}");
-    }
-
-    #[test]
-    fn forged_messages_are_rejected_and_own_ones_ignored() {
-        let mut validator =
-            validator(&Config { unbound_messages: 1, ..Config::default() }, &Arc::default());
-        let now = Instant::now();
-        let forged = |n| ValidationJob { author: identity(1).peer_id(), ..envelope(2, n) };
-        for n in 0..100 {
-            let outcome = validator.validate(&forged(n), now, NOW);
-            assert_eq!(outcome, Verdict::Reject(Reason::WronglySigned));
-        }
-        let outcome = validator.validate(&envelope(1, 1), now, NOW);
-        assert!(
-            matches!(outcome, Verdict::Accept(_)),
-            "forged messages use no rate limit of the author"
+        assert_eq!(
+            validate_now(message, &Arc::default()),
+            Some(Refusal::Reject(Reason::AuthorKeyType))
         );
-        let own = validator.validate(&envelope(9, 1), now, NOW);
-        assert!(matches!(own, Verdict::Ignore(Reason::OwnMessage)), "{own:?}");
+    }
+
+    #[test]
+    fn own_message_is_accepted_only_when_it_is_caught_up() {
+        let validator = validator(&Config::default(), &Arc::default());
+        let pushed = validator.validate(&envelope(9, 1), NOW);
+        assert_eq!(pushed.err(), Some(Refusal::Ignore(Reason::OwnMessage)));
+        let pulled = ValidationJob { origin: Origin::CatchUp(Key([0; 16])), ..envelope(9, 1) };
+        assert!(validator.validate(&pulled, NOW).unwrap().is_own);
+    }
+
+    #[test]
+    fn large_message_keeps_only_a_valid_signature_of_gossipsub() {
+        let job = || signed_job(1, vec![7; MAX_SMALL_PAYLOAD + 1], NOW, 1000);
+        let right = PubsubSignature::new(&identity(1), Topic::Tasks, &job().data).unwrap();
+        let wrong = PubsubSignature { sequence_number: 1, ..right };
+        let kept = |pubsub| {
+            let validator = validator(&Config::default(), &Arc::default());
+            let arrival = validator.validate(&ValidationJob { pubsub, ..job() }, NOW).unwrap();
+            arrival.stored.pieces.unwrap().offer.pubsub
+        };
+        assert_eq!(kept(vec![wrong, right]), Some(right));
+        assert_eq!(kept(vec![wrong]), None);
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(data: Vec<u8>, now: u64) {
             let job = message(Topic::Challenges, &data);
-            validator(&Config::default(), &Arc::default()).validate(&job, Instant::now(), now);
+            prop_assert!(validator(&Config::default(), &Arc::default()).validate(&job, now).is_err());
         }
     }
 }

@@ -17,14 +17,11 @@
 
 use super::{
     Config,
-    validate::{MessageValidator, ValidationJob, Verdict},
+    message_log::Arrival,
+    validate::{MessageValidator, Reason, Refusal, ValidationJob},
 };
-use crate::{OverlayKey, PeerId, Protocols, Reputation, clock::unix_ms};
-use std::{
-    collections::{HashMap, hash_map::Entry},
-    sync::Arc,
-    time::Instant,
-};
+use crate::{PeerId, clock::unix_ms};
+use std::collections::{HashMap, hash_map::Entry};
 use tokio::sync::mpsc;
 
 /// Maximum number of messages validated before their results are returned. At 45 us each, a batch
@@ -35,7 +32,7 @@ const BATCH: usize = 64;
 #[derive(Debug)]
 pub struct ValidatedMessage {
     pub(crate) job: ValidationJob,
-    pub(crate) outcome: Verdict,
+    pub(crate) outcome: Result<Arrival, Refusal>,
 }
 
 /// The driver's end of the validation queue.
@@ -80,9 +77,7 @@ pub struct ValidationWorker {
 /// Creates both ends of the validation queue.
 pub(crate) fn validation_queue(
     config: &Config,
-    chain: Protocols,
-    own_key: OverlayKey,
-    reputation: Arc<dyn Reputation>,
+    validator: MessageValidator,
 ) -> (ValidationQueue, ValidationWorker) {
     let (sender, jobs) = mpsc::channel(config.validations);
     // Each batch contains at least one message in flight, so this channel is never full either.
@@ -95,14 +90,13 @@ pub(crate) fn validation_queue(
         all: InFlight::default(),
         senders: HashMap::new(),
     };
-    let validator = MessageValidator::new(config, chain, own_key, reputation);
     (queue, ValidationWorker { jobs, results, validator })
 }
 
 impl ValidationQueue {
-    /// Queues a message, or returns it if too much is in flight, in total or from the peer that
+    /// Queues a message, or refuses it if too much is in flight, in total or from the peer that
     /// forwarded it.
-    pub(crate) fn submit(&mut self, job: ValidationJob) -> Result<(), ValidationJob> {
+    pub(crate) fn submit(&mut self, job: ValidationJob) -> Result<(), Reason> {
         let (from, len) = (job.from, job.data.len());
         let free = InFlight {
             messages: self.max_messages.saturating_sub(self.all.messages),
@@ -111,9 +105,9 @@ impl ValidationQueue {
         let in_flight = self.senders.get(&from).copied().unwrap_or_default();
         if len > free.bytes || in_flight.messages >= free.messages || in_flight.bytes >= free.bytes
         {
-            return Err(job);
+            return Err(Reason::Overloaded);
         }
-        self.jobs.try_send(job).map_err(mpsc::error::TrySendError::into_inner)?;
+        self.jobs.try_send(job).map_err(|_| Reason::Overloaded)?;
         self.all.begin(len);
         self.senders.entry(from).or_default().begin(len);
         Ok(())
@@ -140,13 +134,10 @@ impl ValidationWorker {
     pub async fn run(mut self) {
         let mut jobs = Vec::with_capacity(BATCH);
         while self.jobs.recv_many(&mut jobs, BATCH).await > 0 {
-            let (now, now_ms) = (Instant::now(), unix_ms());
+            let now_ms = unix_ms();
             let batch = jobs
                 .drain(..)
-                .map(|job| ValidatedMessage {
-                    outcome: self.validator.validate(&job, now, now_ms),
-                    job,
-                })
+                .map(|job| ValidatedMessage { outcome: self.validator.validate(&job, now_ms), job })
                 .collect();
             if self.results.send(batch).await.is_err() {
                 return;
@@ -158,10 +149,8 @@ impl ValidationWorker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        simulated_chain::{GENESIS, StaticReputation},
-        validate::tests::{identity, job, key, signed_job},
-    };
+    use crate::validate::tests::{identity, job, signed_job, validator};
+    use std::sync::Arc;
 
     /// A message with the current time, since the worker uses the system clock.
     fn current_job(n: u32) -> ValidationJob {
@@ -171,9 +160,7 @@ mod tests {
     #[tokio::test]
     async fn queue_is_bounded_and_keeps_the_order() {
         let config = Config { validations: 8, validation_bytes: 1000, ..Config::default() };
-        let chain = Protocols::new(&GENESIS);
-        let (mut queue, worker) =
-            validation_queue(&config, chain, key(9), Arc::<StaticReputation>::default());
+        let (mut queue, worker) = validation_queue(&config, validator(&config, &Arc::default()));
         // Messages of one author, forwarded by different peers.
         let forwarded_by =
             |n, from| ValidationJob { from: identity(from).peer_id(), ..current_job(n) };
@@ -186,7 +173,7 @@ mod tests {
         let mut seen = Vec::new();
         while seen.len() < 8 {
             for validated in queue.next_results().await.unwrap() {
-                let Verdict::Accept(message) = validated.outcome else { panic!() };
+                let message = validated.outcome.unwrap().message;
                 seen.push(u32::from_be_bytes(message.payload[..].try_into().unwrap()));
             }
         }
@@ -201,13 +188,15 @@ mod tests {
     #[test]
     fn flooding_peer_leaves_capacity_for_others() {
         let config = Config { validations: 1000, validation_bytes: 100_000, ..Config::default() };
-        let chain = Protocols::new(&GENESIS);
-        let (mut queue, _worker) =
-            validation_queue(&config, chain, key(9), Arc::<StaticReputation>::default());
+        let (mut queue, _worker) = validation_queue(&config, validator(&config, &Arc::default()));
         let mut flood = |from, len| {
             let message = job(from, vec![0; len]);
-            let again =
-                || ValidationJob { data: message.data.clone(), id: message.id.clone(), ..message };
+            let again = || ValidationJob {
+                data: message.data.clone(),
+                origin: message.origin.clone(),
+                pubsub: Vec::new(),
+                ..message
+            };
             (0..2000).take_while(|_| queue.submit(again()).is_ok()).count()
         };
         assert_eq!(flood(1, 1), 500);

@@ -4,7 +4,7 @@
 //! of its CPU time. So its decoder is wrapped: of a frame whose bytes have passed before, it does not see the
 //! signature, which is put back afterwards. Any other frame is decoded as it is.
 
-use crate::instrumented::InnerEvent;
+use crate::{instrumented::InnerEvent, pubsub_signature::SIGNED_FIELDS};
 use asynchronous_codec::{BytesMut, Decoder};
 use nsn_base::sync::lock;
 use std::sync::{Arc, Mutex};
@@ -13,10 +13,8 @@ use std::sync::{Arc, Mutex};
 /// second, one frame in ten loses its slot in that time, and is verified again.
 const SLOTS: usize = 2048;
 
-/// Protobuf keys in the pubsub specification: `RPC.publish`; `from`, `data`, `seqno` and `topic` of a `Message`; and
-/// its `signature`.
+/// Protobuf keys in the pubsub specification: `RPC.publish`, and `signature` of a `Message`.
 const PUBLISH: u8 = 0x12;
-const SIGNED_FIELDS: [u8; 4] = [0x0a, 0x12, 0x1a, 0x22];
 const SIGNATURE: u8 = 0x2a;
 
 /// The key of field 15, which a `Message` does not have, and a decoder skips.

@@ -166,6 +166,9 @@ impl RunningOverlay {
         match event {
             BehaviourEvent::GossipControl(event) => self.on_gossip(Channel::Control, event),
             BehaviourEvent::GossipBulk(event) => self.on_gossip(Channel::Bulk, event),
+            BehaviourEvent::GossipPull(event) => {
+                self.gossip.on_pull(event, self.swarm.behaviour_mut().gossip(), now, unix_ms());
+            }
             BehaviourEvent::Kad(event) => {
                 self.dht.on_event(event, &mut self.swarm.behaviour_mut().kad, now);
             }
@@ -222,6 +225,9 @@ impl RunningOverlay {
         };
         self.failed_dials.forget_peer(peer);
         self.gossip.on_identified(peer, identified.role);
+        if identified.can_pull {
+            self.gossip.on_can_pull(*peer, &mut self.swarm.behaviour_mut().gossip());
+        }
         let kad = &mut self.swarm.behaviour_mut().kad;
         match identified.server {
             Some(server) => self.dht.on_identified(peer, server, kad, now),

@@ -56,6 +56,8 @@ pub(crate) struct Identified<'a> {
     /// Whether it no longer advertises an address that it advertised before.
     pub(crate) has_moved: bool,
     pub(crate) role: Role,
+    /// Whether it has the pull protocol of gossip.
+    pub(crate) can_pull: bool,
 }
 
 pub(crate) struct Peers {
@@ -283,7 +285,8 @@ impl Peers {
             Some(_) => Role::Member,
             None => Role::Client,
         };
-        Some(Identified { server, has_moved: change.moved, role })
+        let can_pull = info.protocols.contains(&self.protocols.pull());
+        Some(Identified { server, has_moved: change.moved, role, can_pull })
     }
 
     pub(crate) fn on_ping(&mut self, peer: &PeerId, rtt: Duration) {

@@ -20,8 +20,8 @@ const MAX_PREFIX: usize = 256;
 #[schemars(transform = all_optional)]
 #[non_exhaustive]
 pub struct PublishOptions {
-    /// Whether the call succeeds without a peer that subscribes to the topic. Then only this node's
-    /// readers with `own` get the message.
+    /// Whether the call succeeds without a peer that subscribes to the topic. Then this node's
+    /// readers with `own` get the message, and peers that connect before it expires.
     pub allow_no_peers: bool,
 }
 
@@ -93,8 +93,8 @@ pub struct TopicMessage {
     /// Opaque place of this message in the log of this node. Pass it as `after` to continue.
     #[serde(default)]
     pub position: String,
-    /// Whether messages may be missing since the previous one: they had left the log, or the node or
-    /// its overlay has restarted.
+    /// Whether messages may be missing since the previous one: they had left the log, the node
+    /// could not catch up, or the node or its overlay has restarted.
     #[serde(default)]
     pub gap: bool,
 }

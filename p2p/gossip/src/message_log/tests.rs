@@ -5,13 +5,23 @@ use crate::{Topic, identity::peer_id_of};
 use proptest::prelude::*;
 use std::iter;
 
-const LIMITS: Limits = Limits { messages: 8, bytes: 100, age: Duration::from_secs(60) };
+const LIMITS: Limits =
+    Limits { readable: 8, spared: 8, bytes: 3 * ENTRY_BYTES - 1, age: Duration::from_secs(60) };
+const ROOMY: Limits = Limits { readable: u64::MAX, bytes: 20 * ENTRY_BYTES, ..LIMITS };
 
 /// A message with its number as creation time. The first byte of the payload selects the author.
-fn message(number: u64, payload: Vec<u8>) -> Message {
+pub(crate) fn arrival(number: u64, payload: Vec<u8>) -> Arrival {
     let author_key = [payload[0]; 32];
     let author = peer_id_of(&author_key).unwrap();
-    Message { topic: Topic::Tasks, author, author_key, created_ms: number, payload: payload.into() }
+    let payload = libp2p::bytes::Bytes::from(payload);
+    let key = Key::new(&author_key, &blake3::hash(&number.to_le_bytes()));
+    let stored = Stored { key, expires_ms: number, data: payload.clone(), pieces: None };
+    let message = Message { topic: Topic::Tasks, author, author_key, created_ms: number, payload };
+    Arrival { message, stored, is_bound: true, is_own: false, is_hidden: false }
+}
+
+fn append(log: &mut MessageLog, number: u64, payload: &[u8]) {
+    log.append(arrival(number, payload.to_vec()), &iter::empty(), Instant::now());
 }
 
 fn read(log: &MessageLog, cursor: &mut Cursor) -> Vec<Delivery> {
@@ -29,7 +39,11 @@ fn subscriber_loses_messages_only_to_their_number() {
     let mut log = MessageLog::new(1, LIMITS);
     let mut slow = log.cursor(Start::Next, Filter::default());
     for number in 0..30 {
-        log.append(message(number, vec![1; 40]), number >= 10, now);
+        log.append(
+            Arrival { is_own: number >= 10, ..arrival(number, vec![1; 40]) },
+            &iter::once(&slow),
+            now,
+        );
         log.trim(&iter::once(&slow), now + LIMITS.age * 2);
     }
     assert_eq!(log.unread(&slow), 8);
@@ -49,7 +63,7 @@ fn position_of_another_log_is_a_gap_before_all_messages() {
     let future = Start::After(Position { received: 9, ..log.end });
     assert!(log.cursor(other, Filter::default()).progress.has_gap, "also in an empty log");
 
-    (0..2).for_each(|number| log.append(message(number, vec![1]), false, Instant::now()));
+    (0..2).for_each(|number| append(&mut log, number, &[1]));
     for start in [other, future] {
         let deliveries = read(&log, &mut log.cursor(start, Filter::default()));
         assert_eq!(
@@ -61,10 +75,51 @@ fn position_of_another_log_is_a_gap_before_all_messages() {
 
 #[test]
 fn hidden_author_is_not_replayed() {
-    let mut log = MessageLog::new(1, LIMITS);
-    (0..4).for_each(|n| log.append(message(n.into(), vec![n % 2]), false, Instant::now()));
-    log.hide(&message(0, vec![0]).author);
+    let mut log = MessageLog::new(1, ROOMY);
+    (0..4).for_each(|n| append(&mut log, n.into(), &[n % 2]));
+    log.hide(&arrival(0, vec![0]).message.author);
     assert_eq!(numbers(&log, Start::Oldest), [1, 3]);
+}
+
+#[test]
+fn busy_author_displaces_only_its_own_messages() {
+    let mut log = MessageLog::new(1, ROOMY);
+    let start = Start::After(log.end);
+    for number in 0..1000 {
+        append(&mut log, number, if number % 200 == 0 { b"chat/" } else { b"flood/" });
+    }
+
+    let mut chat = log.cursor(start, Filter { prefix: b"chat/".to_vec(), has_own: false });
+    let deliveries = read(&log, &mut chat);
+    assert_eq!(deliveries.len(), 5);
+    assert!(deliveries.iter().all(|it| !it.progress.has_gap) && !chat.progress.has_gap);
+    assert_eq!(chat.progress.missed, 1000 - 19, "other prefixes count");
+    assert!(read(&log, &mut log.cursor(start, Filter::default()))[1].progress.has_gap);
+}
+
+#[test]
+fn reported_loss_is_a_gap_for_its_prefix_until_it_is_forgotten() {
+    let now = Instant::now();
+    let mut log = MessageLog::new(1, ROOMY);
+    let start = Start::After(log.end);
+    log.interrupt(Head::of(b"jobs/17"), now);
+    let has_gap = |log: &MessageLog, prefix: &[u8]| {
+        log.cursor(start, Filter { prefix: prefix.to_vec(), has_own: false }).progress.has_gap
+    };
+    assert!(has_gap(&log, b"jobs/") && !has_gap(&log, b"chat/"));
+
+    log.trim(&iter::empty(), now + Duration::from_secs(601));
+    assert!(has_gap(&log, b"chat/"));
+}
+
+#[test]
+fn each_reader_has_a_gap_while_the_node_is_cut_off() {
+    let mut log = MessageLog::new(1, ROOMY);
+    log.is_cut_off = true;
+    for start in [Start::Oldest, Start::Next] {
+        let mut cursor = log.cursor(start, Filter::default());
+        assert!(log.peek(&mut cursor).is_none() && cursor.progress.has_gap);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -95,9 +150,11 @@ proptest! {
         steps in prop::collection::vec(step(), 0..150),
         prefix in prop::collection::vec(0..2_u8, 0..2),
         has_own: bool,
+        readable in prop_oneof![Just(3), Just(u64::MAX)],
     ) {
         let mut now = Instant::now();
-        let mut log = MessageLog::new(1, LIMITS);
+        let limits = Limits { readable, bytes: 6 * ENTRY_BYTES, age: Duration::from_secs(2), ..LIMITS };
+        let mut log = MessageLog::new(1, limits);
         let mut position = log.end.to_string();
         let mut wanted = Vec::new();
         let mut got = Vec::new();
@@ -109,10 +166,10 @@ proptest! {
             match step {
                 Step::Append { payload, is_own } => {
                     wanted.extend((payload.starts_with(&prefix) && (has_own || !is_own)).then_some(number));
-                    log.append(message(number, payload), is_own, now);
+                    log.append(Arrival { is_own, ..arrival(number, payload) }, &iter::empty(), now);
                 }
-                Step::Wait => now += LIMITS.age,
-                Step::Interrupt => log.interrupt(),
+                Step::Wait => now += limits.age,
+                Step::Interrupt => log.interrupt(Head::default(), now),
                 Step::Read(count) => {
                     let filter = Filter { prefix: prefix.clone(), has_own };
                     let mut cursor = log.cursor(Start::After(position.parse().unwrap()), filter);
@@ -131,14 +188,14 @@ proptest! {
 
             log.trim(&iter::empty(), now);
             for lane in [&log.received, &log.own] {
-                prop_assert!(lane.entries.len() <= LIMITS.messages && lane.bytes <= LIMITS.bytes);
+                prop_assert!(lane.shares.bytes() <= limits.bytes);
             }
         }
 
         prop_assert!(got.is_sorted_by(|a, b| a < b) && got.iter().all(|it| wanted.contains(it)));
         let lost = wanted.len() - got.len();
         prop_assert!(lost == missed || (lost < missed && !prefix.is_empty()));
-        prop_assert_eq!(was_told, missed > 0 || was_interrupted);
+        prop_assert_eq!(was_told, lost > 0 || was_interrupted);
     }
 
     #[test]

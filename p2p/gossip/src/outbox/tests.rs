@@ -1,7 +1,7 @@
 //! The outbox against the rate limiter of a peer.
 
 use super::*;
-use crate::author_rates::AuthorRateLimiter;
+use crate::author_rates::{AuthorRateLimiter, Charge};
 use proptest::prelude::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -85,7 +85,18 @@ fn largest_payloads_at_the_full_rate_never_fail() {
     author.run(MINUTE);
 
     let mut peer = AuthorRateLimiter::new(&Config::default());
-    let is_accepted = |&(at, size): &_| peer.take([1; 32], false, Topic::Video, size, at);
+    let is_accepted = |&(at, size): &_| {
+        peer.take_on_arrival(
+            Charge {
+                author: [1; 32],
+                is_bound: false,
+                topic: Topic::Video,
+                created_ms: 0,
+                bytes: size,
+            },
+            at,
+        )
+    };
     assert_eq!(author.sent.into_iter().filter(is_accepted).count(), 100);
 }
 
@@ -220,7 +231,16 @@ proptest! {
         let mut peer = AuthorRateLimiter::new(&Config::default());
         for (at, size) in arrivals {
             let is_bound = bound_at.is_some_and(|bound_at| bound_at <= at);
-            prop_assert!(peer.take([1; 32], is_bound, author.topic, size, at));
+            let charge = Charge { author: [1; 32], is_bound, topic: author.topic, created_ms: 0, bytes: size };
+            prop_assert!(peer.take_on_arrival(charge, at));
+        }
+
+        // A peer that catches up accepts them too, in any order.
+        let mut peer = AuthorRateLimiter::new(&Config::default());
+        for &(at, bytes) in author.sent.iter().rev() {
+            let created_ms = u64::try_from((at - author.sent[0].0).as_millis()).unwrap();
+            let charge = Charge { author: [1; 32], is_bound: bound_at.is_some(), topic: author.topic, created_ms, bytes };
+            prop_assert!(peer.take_pulled(charge, 0));
         }
     }
 }

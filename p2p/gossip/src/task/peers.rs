@@ -162,6 +162,7 @@ impl Gossip {
 
     /// Handles the end of the last connection to a peer.
     pub fn on_disconnected(&mut self, peer: &PeerId) {
+        self.exchange.remove_peer(peer);
         if let Some(state) = self.peers.remove(peer) {
             for topic in state.subscribed.iter() {
                 self.count_subscriber(topic, false);
@@ -196,11 +197,15 @@ impl Gossip {
 
     /// Updates this node's rate limit, the direct peers, mesh admission and all application scores.
     pub fn apply_scores(&mut self, mut behaviours: Behaviours<'_>, now: Instant) {
+        self.update_scores(&mut behaviours, now);
+    }
+
+    pub(super) fn update_scores(&mut self, behaviours: &mut Behaviours<'_>, now: Instant) {
         self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
         self.has_new_candidates = true;
-        self.select_direct_peers(&mut behaviours, now);
+        self.select_direct_peers(behaviours, now);
 
-        let refused = self.select_refused(&behaviours, now);
+        let refused = self.select_refused(behaviours, now);
         for reason in MeshRefusal::ALL {
             let count = refused.values().filter(|refusal| **refusal == reason).count();
             self.metrics.not_admitted(reason, gauge(count));
@@ -210,7 +215,7 @@ impl Gossip {
             if let Some(state) = self.peers.get_mut(&peer) {
                 state.not_admitted = refused.get(&peer).copied();
             }
-            self.update_application_score(&peer, &mut behaviours, now);
+            self.update_application_score(&peer, behaviours, now);
         }
     }
 

@@ -2,12 +2,15 @@
 
 use super::{Behaviours, Gossip};
 use crate::{
-    Envelope, Message, OverlayKey, Publication, PublishError, Reputation, Topic,
+    Envelope, EnvelopeRef, Message, OverlayKey, Publication, PublishError, Reputation, Topic,
     health::Incident,
+    message_log::Arrival,
     outbox::{Departure, Rights},
+    pubsub_signature::PubsubSignature,
+    stored::MAX_SMALL_PAYLOAD,
     validate::millis,
 };
-use libp2p::gossipsub;
+use libp2p::{bytes::Bytes, gossipsub};
 use std::time::Instant;
 
 /// What the chain allows a key.
@@ -84,32 +87,70 @@ impl Gossip {
         // The chain may have changed while the message has waited.
         self.check_author(topic)?;
 
-        let created_ms = self.creation_times.next(topic, &payload, now_ms);
-        let mut direct = self.direct.recipients(topic, payload.len(), now);
-        direct.extend(self.near.recipients(payload.len()));
-        let bytes = Envelope::new(payload.clone(), created_ms, millis(self.config.ttl))
-            .sign(&self.chain, topic.name(), self.identity.keypair())
-            .map_err(|error| PublishError::Failed(error.to_string()))?;
-        let len = bytes.len();
-
-        let behaviour = behaviours.of(topic.channel());
-        let sent = behaviour.with_recipients(&direct, |inner| inner.publish(topic.hash(), bytes));
-        let sent = sent.map_err(|error| match error {
-            gossipsub::PublishError::NoPeersSubscribedToTopic => PublishError::NoPeers(topic),
-            gossipsub::PublishError::AllQueuesFull(peers) => PublishError::QueuesFull(peers),
-            other => PublishError::Failed(other.to_string()),
-        });
+        let arrival = self.sign(topic, payload, now_ms)?;
+        let sent = match arrival.stored.pieces {
+            Some(_) => self
+                .send_large(&arrival, behaviours, now)
+                .then_some(())
+                .ok_or(PublishError::NoPeers(topic)),
+            None => self.send_small(&arrival, behaviours, now),
+        };
         match sent {
-            Ok(_) => self.count_sent(topic, len),
+            Ok(()) => self.count_sent(topic, arrival.stored.data.len()),
             Err(PublishError::NoPeers(_)) if message.mode.allows_no_peers => {}
             Err(error) => return Err(error),
         }
-
-        let author = self.identity.peer_id();
-        let own =
-            Message { topic, author, author_key: self.key, created_ms, payload: payload.into() };
-        self.logs.append(own, true, now);
+        self.logs.append(arrival, now);
         Ok(())
+    }
+
+    fn sign(
+        &mut self,
+        topic: Topic,
+        payload: Vec<u8>,
+        now_ms: u64,
+    ) -> Result<Arrival, PublishError> {
+        let failed = |error: &dyn std::error::Error| PublishError::Failed(error.to_string());
+        let created_ms = self.creation_times.next(topic, &payload, now_ms);
+        let envelope = Envelope::new(payload, created_ms, millis(self.config.lifetime()));
+        let data = envelope.sign(&self.chain, topic.name(), self.identity.keypair());
+        let data = Bytes::from(data.map_err(|error| failed(&error))?);
+        let envelope = EnvelopeRef::parse(&data).map_err(|error| failed(&error))?;
+
+        // gossipsub signs a small message itself.
+        let needs_signature = self.config.strict_sign && envelope.payload.len() > MAX_SMALL_PAYLOAD;
+        let pubsub =
+            needs_signature.then(|| PubsubSignature::new(&self.identity, topic, &data)).flatten();
+        let author = self.identity.peer_id();
+        let payload = data.slice_ref(envelope.payload);
+        let message = Message { topic, author, author_key: self.key, created_ms, payload };
+        Ok(self.validator.arrival(message, &data, &envelope, pubsub))
+    }
+
+    fn send_small(
+        &mut self,
+        arrival: &Arrival,
+        behaviours: &mut Behaviours<'_>,
+        now: Instant,
+    ) -> Result<(), PublishError> {
+        let topic = arrival.message.topic;
+        let size = arrival.message.payload.len();
+        let mut direct = self.direct.recipients(topic, size, now);
+        direct.extend(self.near.recipients(size));
+        self.exchange.on_accepted(arrival, &[]);
+
+        let data = arrival.stored.data.to_vec();
+        let behaviour = behaviours.of(topic.channel());
+        match behaviour.with_recipients(&direct, |inner| inner.publish(topic.hash(), data)) {
+            Ok(_) => Ok(()),
+            Err(gossipsub::PublishError::NoPeersSubscribedToTopic) => {
+                Err(PublishError::NoPeers(topic))
+            }
+            Err(gossipsub::PublishError::AllQueuesFull(peers)) => {
+                Err(PublishError::QueuesFull(peers))
+            }
+            Err(other) => Err(PublishError::Failed(other.to_string())),
+        }
     }
 
     fn answer(&mut self, message: Publication, result: Result<(), PublishError>, now: Instant) {

@@ -1,10 +1,8 @@
 //! Tests of the wrapper, around gossipsub's own decoder.
 
 use super::*;
-use crate::instrumented::InboundProtocol;
-use futures::{FutureExt, future::Either, io::Cursor};
+use crate::large_messages::decoder;
 use libp2p::{
-    core::upgrade::{InboundUpgrade, UpgradeInfo},
     gossipsub::{self, MessageAuthenticity, RawMessage, ValidationMode},
     identity::Keypair,
     swarm::{ConnectionHandler, ConnectionId, NetworkBehaviour},
@@ -21,11 +19,7 @@ fn stock_decoder() -> impl Decoder<Item = InnerEvent> {
     let handler =
         behaviour.handle_established_inbound_connection(id, crate::PeerId::random(), &addr, &addr);
 
-    let upgrade: InboundProtocol = handler.unwrap().listen_protocol().into_upgrade().0;
-    let protocol = upgrade.protocol_info().next().unwrap();
-    let opened = upgrade.upgrade_inbound(Cursor::new(Vec::new()), protocol).now_or_never();
-    let Some(Ok(Either::Left((stream, _)))) = opened else { panic!("no stream") };
-    stream.into_parts().codec
+    decoder(handler.unwrap().listen_protocol().into_upgrade().0).unwrap()
 }
 
 fn delimited(value: &[u8]) -> Vec<u8> {

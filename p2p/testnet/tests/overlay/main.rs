@@ -35,6 +35,7 @@ mod network;
 mod nodes;
 mod peers;
 mod promises;
+mod pulling;
 mod questions;
 mod raw;
 mod reachable;

@@ -65,8 +65,9 @@ pub struct MessagePage {
     /// Number of messages since `after` that have left the log, or are too large for a page. Those of
     /// other prefixes count too.
     pub missed: u64,
-    /// Whether messages may be missing between `after` and `next`: `missed` is above 0, the node or
-    /// its overlay has restarted, or `after` is a position of another node or topic.
+    /// Whether messages with the prefix may be missing between `after` and `next`: some have left the
+    /// log, the node could not catch up, the node or its overlay has restarted, or `after` is a
+    /// position of another node or topic.
     pub gap: bool,
 }
 

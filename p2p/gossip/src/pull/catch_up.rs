@@ -1,0 +1,335 @@
+//! Catching up: finds the messages that a neighbour has and this node lacks, and requests them.
+//!
+//! A node sends its summary. The neighbour lists its messages in the spans that differ, and the node requests those that
+//! it does not know. If the neighbour may lack some too, it replies with its own summary.
+//!
+//! Summaries go to a new neighbour, after frames or messages were dropped, and after this node has caught up something.
+//! Losses that neither side can see are found by a summary to one neighbour after the other.
+
+use super::{
+    Context, Exchange, Note, Output,
+    frame::{Frame, MAX_ELEMENTS, Part},
+    pieces::PIECE_BYTES,
+    window::MAX_REQUESTS,
+};
+use crate::{
+    EnvelopeRef, OverlayKey, PeerId, Topic,
+    history::{Listed, Summary, Trace, WINDOW_MS},
+    identity::peer_id_of,
+    stored::{Head, Key, MAX_SMALL_PAYLOAD},
+    validate::{Origin, Reason, Refusal, ValidationJob},
+};
+use codec::Encode;
+use libp2p::bytes::Bytes;
+use rand::seq::IteratorRandom;
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+/// Interval of the summaries to a random neighbour.
+const ROUND_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Number of messages after which no further span is listed for one summary.
+const MAX_LISTED: usize = 4096;
+
+/// Maximum number of wanted messages for each peer, of 20 bytes each.
+const MAX_WANTED: usize = 32_768;
+
+/// Time for which other neighbours can still bring a message that one no longer has.
+const MISSING_TIME: Duration = Duration::from_secs(5);
+
+/// Maximum number of such messages, of 100 bytes each. Further ones count as lost at once.
+const MAX_MISSING: usize = 4096;
+
+/// Bytes of an answer beside the payload.
+const ANSWER_BYTES: usize = 128;
+
+/// The state of catching up with one peer.
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// Whether it gets a summary at the next tick.
+    pub(super) is_due: bool,
+    /// Whether it has got a summary, so that it may send lists.
+    is_started: bool,
+    /// The digest that each span had when it was listed for the peer. It is not listed again unless that changes.
+    listed: BTreeMap<u64, u64>,
+    /// What it has listed and this node lacks.
+    wanted: VecDeque<Listed>,
+    /// Those of them that were requested from some peer. They are wanted again unless they arrive.
+    deferred: Vec<Listed>,
+}
+
+impl Comparison {
+    pub(super) fn restart(&mut self) {
+        self.is_due = true;
+        self.listed.clear();
+    }
+
+    fn is_waiting(&self) -> bool {
+        !self.wanted.is_empty() || !self.deferred.is_empty()
+    }
+
+    /// Notes that the peer no longer has a message.
+    pub(super) fn forget(&mut self, key: Key) {
+        self.deferred.retain(|listed| listed.key != key);
+        // A check may have moved it back to the front.
+        if let Some(place) = self.wanted.iter().take(2 * MAX_REQUESTS).position(|it| it.key == key)
+        {
+            self.wanted.remove(place);
+        }
+    }
+}
+
+struct Missing {
+    /// `None` if the peer has forgotten the message.
+    trace: Option<Trace>,
+    lost_at: Instant,
+}
+
+/// The state of catching up that concerns all peers.
+pub(super) struct CatchUp {
+    /// When each message was last requested. Bounded by the peers' windows.
+    requested: HashMap<Key, Instant>,
+    missing: HashMap<Key, Missing>,
+    /// Whether any peer has wanted messages.
+    is_waiting: bool,
+    next_round: Instant,
+}
+
+impl CatchUp {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            requested: HashMap::new(),
+            missing: HashMap::new(),
+            is_waiting: false,
+            next_round: now,
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.is_waiting || !self.missing.is_empty()
+    }
+
+    pub(super) fn release(&mut self, key: Key) {
+        self.requested.remove(&key);
+    }
+
+    pub(super) fn on_accepted(&mut self, key: Key) {
+        self.release(key);
+        self.missing.remove(&key);
+    }
+}
+
+impl Exchange {
+    /// Sends a peer a summary soon, since it may have missed messages of this node.
+    pub(crate) fn compare_with(&mut self, peer: &PeerId) {
+        if let Some(link) = self.links.get_mut(peer) {
+            link.comparison.is_due = true;
+        }
+    }
+
+    /// The same for all neighbours. They may lack what this node has caught up, or have what it has dropped.
+    pub(crate) fn compare_with_all(&mut self) {
+        self.links.values_mut().for_each(|link| link.comparison.is_due = true);
+    }
+
+    pub(super) fn send_summaries(&mut self, cx: &Context<'_>) {
+        let summary = cx.logs.history().summary(cx.now_ms);
+        let neighbours = self.links.values_mut().filter(|link| link.is_neighbour());
+        // A node without messages learns of some from its neighbours' summaries, so an idle network sends none.
+        if cx.now >= self.catch_up.next_round && !summary.digests.is_empty() {
+            self.catch_up.next_round = cx.now + ROUND_INTERVAL;
+            if let Some(link) = neighbours.choose(&mut rand::rng()) {
+                link.comparison.is_due = true;
+            }
+        }
+
+        for (peer, link) in &mut self.links {
+            if std::mem::take(&mut link.comparison.is_due) && link.is_neighbour() {
+                link.comparison.is_started = true;
+                let frame = Frame::Summary { summary: summary.clone(), is_reply: false };
+                self.outputs.push(Output::Send(*peer, frame));
+            }
+        }
+    }
+
+    pub(super) fn on_summary(
+        &mut self,
+        from: PeerId,
+        theirs: &Summary,
+        is_reply: bool,
+        cx: &Context<'_>,
+    ) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        let client = link.client(from);
+        let comparison = &mut link.comparison;
+        let history = cx.logs.history();
+        let own = history.summary(cx.now_ms);
+        comparison.listed = comparison.listed.split_off(&own.first);
+
+        let mut count = 0;
+        for (number, span) in history.differing(theirs) {
+            if comparison.listed.get(&number) == Some(&span.digest) {
+                continue;
+            }
+            if count >= MAX_LISTED || !self.budget.take(client, span.messages.encoded_size()) {
+                // The peer replies to that with another summary.
+                comparison.is_due = true;
+                break;
+            }
+            count += span.messages.len();
+            comparison.listed.insert(number, span.digest);
+            let lists = span.messages.chunks(MAX_ELEMENTS).map(|it| Frame::List(it.to_vec()));
+            self.outputs.extend(lists.map(|frame| Output::Send(from, frame)));
+        }
+
+        if !is_reply && history.may_lack(theirs) {
+            comparison.is_started = true;
+            self.outputs.push(Output::Send(from, Frame::Summary { summary: own, is_reply: true }));
+        }
+    }
+
+    pub(super) fn on_list(&mut self, from: PeerId, mut listed: Vec<Listed>, cx: &Context<'_>) {
+        listed.retain(|it| !self.is_settled(it.key, cx));
+        let Some(link) = self.links.get_mut(&from).filter(|it| it.comparison.is_started) else {
+            return self.outputs.push(Output::Unrequested(from));
+        };
+
+        let Comparison { wanted, deferred, .. } = &mut link.comparison;
+        listed.truncate(MAX_WANTED.saturating_sub(wanted.len() + deferred.len()));
+        self.catch_up.is_waiting |= !listed.is_empty();
+        wanted.extend(listed);
+    }
+
+    /// Puts the next wanted message into a peer's window.
+    pub(super) fn request_message(&mut self, peer: PeerId, cx: &Context<'_>) -> Option<Part> {
+        let patience = self.patience();
+        loop {
+            let listed = self.links.get_mut(&peer)?.comparison.wanted.pop_front()?;
+            let key = listed.key;
+            let transfer = self.transfers.get(&key);
+            if self.is_settled(key, cx) || transfer.is_some_and(|it| it.has_peer(&peer)) {
+                continue;
+            }
+
+            let part = Part { key, piece: None };
+            let link = self.links.get_mut(&peer)?;
+            link.comparison.deferred.push(listed);
+            let is_free =
+                self.catch_up.requested.get(&key).is_none_or(|at| cx.now - *at > patience);
+            // Each peer that has a large message is asked for its offer, and so becomes a source of pieces.
+            if (is_free || transfer.is_some()) && !link.window.contains(part) {
+                let payload_len = listed.payload_len as usize;
+                let bytes = if payload_len > MAX_SMALL_PAYLOAD { PIECE_BYTES } else { payload_len };
+                link.window.push(part, bytes + ANSWER_BYTES, cx.now);
+                self.catch_up.requested.insert(key, cx.now);
+                return Some(part);
+            }
+        }
+    }
+
+    pub(super) fn on_message(
+        &mut self,
+        from: PeerId,
+        topic: Topic,
+        author: OverlayKey,
+        data: Bytes,
+        cx: &Context<'_>,
+    ) {
+        let envelope = match EnvelopeRef::parse(&data) {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                return self.outputs.push(Output::Refused {
+                    from,
+                    topic: Some(topic),
+                    refusal: error.into(),
+                });
+            }
+        };
+        let key = Key::new(&author, &envelope.hash(cx.validator.chain(), topic.name()));
+        if !self.end_answered(from, Part { key, piece: None }, cx.now) {
+            return self.outputs.push(Output::Unrequested(from));
+        }
+        if self.is_settled(key, cx) {
+            return;
+        }
+
+        if cx.validator.check_age(envelope.header(), cx.now_ms)
+            == Err(Refusal::Ignore(Reason::Expired))
+        {
+            let trace =
+                Trace { topic, created_ms: envelope.created_ms, head: Head::of(envelope.payload) };
+            return self.on_gone(from, key, Some(trace), cx);
+        }
+        self.outputs.push(Output::Validate(ValidationJob {
+            topic,
+            from,
+            author: peer_id_of(&author).unwrap_or(from),
+            origin: Origin::CatchUp(key),
+            data,
+            pubsub: Vec::new(),
+            received: cx.now,
+        }));
+    }
+
+    /// Handles a requested message that a peer no longer has, or that has expired.
+    pub(super) fn on_gone(
+        &mut self,
+        from: PeerId,
+        key: Key,
+        trace: Option<Trace>,
+        cx: &Context<'_>,
+    ) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        link.comparison.forget(key);
+        if let Some(transfer) = self.transfers.get_mut(&key) {
+            return transfer.distrust(&from);
+        }
+
+        // Readers expect no message from before the node's start. Nothing proves a trace, so only neighbours can
+        // cause a gap.
+        let created_ms = trace.map_or(cx.now_ms.saturating_sub(WINDOW_MS), |it| it.created_ms);
+        let is_expected = created_ms >= cx.logs.history().started_ms && link.is_neighbour();
+        if !is_expected || self.notes.contains(&key) || cx.logs.history().contains(key) {
+            return;
+        }
+        if self.catch_up.missing.len() < MAX_MISSING {
+            self.catch_up
+                .missing
+                .entry(key)
+                .or_insert(Missing { trace, lost_at: cx.now + MISSING_TIME });
+        } else {
+            self.report_loss(key, trace);
+        }
+    }
+
+    fn report_loss(&mut self, key: Key, trace: Option<Trace>) {
+        self.notes.put(key, Note::Lost);
+        let head = trace.map(|it| it.head).unwrap_or_default();
+        let topics =
+            Topic::ALL.into_iter().filter(|topic| trace.is_none_or(|it| it.topic == *topic));
+        self.outputs.extend(topics.map(|topic| Output::Lost { topic, head }));
+    }
+
+    /// Wants the deferred messages again, and reports those that no peer has brought.
+    pub(super) fn check_wanted(&mut self, now: Instant) {
+        self.catch_up.is_waiting = self.links.values().any(|link| link.comparison.is_waiting());
+        for Comparison { wanted, deferred, .. } in
+            self.links.values_mut().map(|it| &mut it.comparison)
+        {
+            deferred.drain(..).rev().for_each(|listed| wanted.push_front(listed));
+            wanted.shrink_to(2 * wanted.len());
+            deferred.shrink_to_fit();
+        }
+
+        let patience = self.patience();
+        self.catch_up.requested.retain(|_, at| now - *at <= patience);
+        let lost: Vec<_> = self.catch_up.missing.extract_if(|_, it| it.lost_at <= now).collect();
+        for (key, Missing { trace, .. }) in lost {
+            if !self.transfers.contains_key(&key) {
+                self.report_loss(key, trace);
+            }
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Large messages: admits offers, requests and verifies pieces, and offers them on.
+
+use super::{
+    Context, Exchange, Note, Output,
+    frame::{Frame, Offer, Part},
+    pieces::{Beginning, PIECE_BYTES},
+    transfer::Transfer,
+};
+use crate::{
+    PeerId, Topic,
+    author_rates::Charge,
+    envelope::is_signature_of,
+    history::Trace,
+    identity::peer_id_of,
+    message_log::Arrival,
+    stored::{Head, Key},
+    validate::{Origin, Reason, Refusal, ValidationJob},
+};
+use libp2p::bytes::Bytes;
+use std::time::Instant;
+
+impl Exchange {
+    pub(super) fn on_offer(
+        &mut self,
+        from: PeerId,
+        offer: Offer,
+        has_all: bool,
+        cx: &mut Context<'_>,
+    ) {
+        let key = offer.key();
+        let pubsub = offer.pubsub;
+        let was_requested = self.end_answered(from, Part { key, piece: None }, cx.now);
+        if !self.transfers.contains_key(&key) {
+            if !self.is_settled(key, cx) {
+                self.consider(from, offer, was_requested, cx);
+            } else if !has_all && cx.logs.find(key).is_some() {
+                self.send(from, Frame::HaveAll(key));
+            }
+        }
+
+        self.on_have(from, key, (!has_all).then_some(&[]));
+        if let Some(transfer) = self.transfers.get_mut(&key) {
+            transfer.add_candidate(&from, pubsub);
+            self.outputs.extend(transfer.tell(from).into_iter().map(|it| Output::Send(from, it)));
+        }
+    }
+
+    /// Begins the transfer of an offered message, or refuses it.
+    fn consider(&mut self, from: PeerId, offer: Offer, was_requested: bool, cx: &mut Context<'_>) {
+        let key = offer.key();
+        let beginning = match offer.open(cx.validator.chain()) {
+            Ok(beginning) => beginning,
+            Err(error) => {
+                self.on_forged(&from, key);
+                return self.outputs.push(Output::Refused {
+                    from,
+                    topic: None,
+                    refusal: error.into(),
+                });
+            }
+        };
+
+        let topic = beginning.topic;
+        let trace = Trace {
+            topic,
+            created_ms: beginning.header.created_ms,
+            head: Head::of(&beginning.payload),
+        };
+        match self.admit(offer, beginning, cx) {
+            Ok(transfer) => {
+                self.shares.add(transfer.owner, (transfer.began, key), transfer.bytes);
+                self.transfers.insert(key, transfer);
+                self.evict_surplus();
+            }
+            Err(refusal) => {
+                match refusal {
+                    Refusal::Ignore(Reason::Expired) if was_requested => {
+                        self.on_gone(from, key, Some(trace), cx)
+                    }
+                    Refusal::Ignore(_) => self.on_refused(key, cx.now),
+                    // Another peer may offer it with the right signature.
+                    Refusal::Reject(_) => self.on_forged(&from, key),
+                }
+                self.outputs.push(Output::Refused { from, topic: Some(topic), refusal });
+            }
+        }
+    }
+
+    /// Checks an offer like a message, and charges its author for the whole length.
+    fn admit(
+        &self,
+        offer: Offer,
+        beginning: Beginning,
+        cx: &mut Context<'_>,
+    ) -> Result<Transfer, Refusal> {
+        let Beginning { topic, header, .. } = beginning;
+        let is_bound = cx.validator.check_author(topic, &offer.author)?;
+        cx.validator.check_age(header, cx.now_ms)?;
+        cx.validator.check_payload(topic, header, &beginning.payload)?;
+        if !is_signature_of(&offer.author, &offer.hash.into(), &offer.signature) {
+            return Err(Refusal::Reject(Reason::WronglySigned));
+        }
+
+        let author = offer.author;
+        let charge = Charge {
+            author,
+            is_bound,
+            topic,
+            created_ms: header.created_ms,
+            bytes: header.payload_len,
+        };
+        if !self.is_charged(offer.key()) && !cx.limiter.take_pulled(charge, cx.now_ms) {
+            return Err(Refusal::Ignore(Reason::Allowance));
+        }
+        let may_forward = cx.limiter.take_on_arrival(charge, cx.now);
+        Ok(Transfer::new(offer, beginning, is_bound, may_forward, cx.now))
+    }
+
+    /// Whether the author of a message was charged for it at its offer.
+    pub(crate) fn is_charged(&self, key: Key) -> bool {
+        self.transfers.contains_key(&key) || self.notes.peek(&key) == Some(&Note::Unfinished)
+    }
+
+    /// The topic of an unfinished transfer.
+    pub(crate) fn topic_of(&self, key: Key) -> Option<Topic> {
+        self.transfers.get(&key).map(|transfer| transfer.beginning.topic)
+    }
+
+    /// Whether a message that has come in pieces may go on to released peers.
+    pub(crate) fn may_forward(&self, key: Key) -> bool {
+        self.transfers.get(&key).is_some_and(|transfer| transfer.may_forward)
+    }
+
+    /// Notes that a peer has pieces; `None` stands for all.
+    pub(super) fn on_have(&mut self, from: PeerId, key: Key, pieces: Option<&[u32]>) {
+        if let Some(transfer) = self.transfers.get_mut(&key)
+            && let Some(link) = self.links.get_mut(&from)
+        {
+            transfer.add_holder(from, pieces);
+            link.ready.insert(transfer.rank);
+        }
+    }
+
+    /// Puts the next piece into a peer's window.
+    pub(super) fn request_piece(&mut self, peer: PeerId, now: Instant) -> Option<Part> {
+        let patience = self.patience();
+        let link = self.links.get_mut(&peer)?;
+        loop {
+            let key = link.ready.first()?.key;
+            let part = |index| Part { key, piece: Some(index) };
+            let is_allowed = |index| !link.window.contains(part(index));
+            let transfer = self.transfers.get_mut(&key);
+            if let Some(index) =
+                transfer.and_then(|it| it.request(&peer, is_allowed, patience, now))
+            {
+                link.window.push(part(index), PIECE_BYTES, now);
+                return Some(part(index));
+            }
+            link.ready.pop_first();
+        }
+    }
+
+    pub(super) fn on_piece(
+        &mut self,
+        from: PeerId,
+        key: Key,
+        index: u32,
+        bytes: Bytes,
+        now: Instant,
+    ) {
+        // A piece that comes after its request was given up is still worth keeping.
+        let was_requested = self.end_answered(from, Part { key, piece: Some(index) }, now);
+        if !was_requested {
+            self.outputs.push(Output::Unrequested(from));
+        }
+        let Some(transfer) = self.transfers.get_mut(&key) else { return };
+        let topic = transfer.beginning.topic;
+        let len = bytes.len();
+
+        match transfer.insert(index, bytes, now) {
+            Some(true) => {
+                self.shares.add(transfer.owner, (transfer.began, key), len);
+                self.budget.add(len);
+                let have = |peer| Output::Send(peer, Frame::Have { key, pieces: vec![index] });
+                self.outputs.extend(transfer.peers_without(index).map(have));
+                self.spread(key, now);
+                self.evict_surplus();
+            }
+            Some(false) => {}
+            None => {
+                transfer.distrust(&from);
+                if was_requested {
+                    transfer.release(index);
+                }
+                let refusal = Refusal::Reject(Reason::WronglySigned);
+                self.outputs.push(Output::Refused { from, topic: Some(topic), refusal });
+            }
+        }
+    }
+
+    /// Offers a transfer to the peers that do not know what this node has of it, and has it validated once it is complete.
+    fn spread(&mut self, key: Key, now: Instant) {
+        let Some(transfer) = self.transfers.get(&key) else { return };
+        let topic = transfer.beginning.topic;
+        let peers: Vec<PeerId> = self.neighbours(topic).chain(transfer.peers()).collect();
+        let Some(transfer) = self.transfers.get_mut(&key) else { return };
+        for peer in peers {
+            self.outputs.extend(transfer.tell(peer).into_iter().map(|it| Output::Send(peer, it)));
+        }
+
+        if transfer.is_complete() && !std::mem::replace(&mut transfer.is_validating, true) {
+            self.outputs.push(Output::Validate(ValidationJob {
+                topic,
+                // No single peer has sent it.
+                from: self.local,
+                author: peer_id_of(&transfer.owner.key).unwrap_or(self.local),
+                origin: Origin::Pieces(key),
+                data: transfer.assemble(),
+                pubsub: transfer.candidates(),
+                received: now,
+            }));
+        }
+    }
+
+    pub(super) fn check_transfers(&mut self, now: Instant) {
+        let failed =
+            self.transfers.iter().filter(|(_, it)| it.has_failed(now)).map(|(key, _)| *key);
+        for key in failed.collect::<Vec<_>>() {
+            self.fail(key);
+        }
+
+        for key in self.transfers.keys().copied().collect::<Vec<_>>() {
+            self.spread(key, now);
+        }
+        for transfer in self.transfers.values() {
+            for peer in transfer.peers() {
+                self.links.entry(peer).and_modify(|link| _ = link.ready.insert(transfer.rank));
+            }
+        }
+    }
+
+    fn evict_surplus(&mut self) {
+        // Proofs and state add to the two largest messages that the limit must hold.
+        let limit =
+            self.max_unfinished_bytes.saturating_add(self.max_unfinished_bytes / 16 + (256 << 10));
+        while let Some((_, key)) = self.shares.surplus(limit) {
+            self.fail(key);
+        }
+    }
+
+    fn fail(&mut self, key: Key) {
+        let Some(Transfer { beginning, .. }) = self.remove_transfer(key) else { return };
+        self.notes.put(key, Note::Unfinished);
+        self.outputs
+            .push(Output::Lost { topic: beginning.topic, head: Head::of(&beginning.payload) });
+    }
+
+    pub(super) fn remove_transfer(&mut self, key: Key) -> Option<Transfer> {
+        let transfer = self.transfers.remove(&key)?;
+        self.shares.remove(transfer.owner, (transfer.began, key), transfer.bytes);
+        for link in self.links.values_mut() {
+            link.ready.remove(&transfer.rank);
+        }
+        Some(transfer)
+    }
+
+    /// Handles a message that gets into the log, from any source. A large one is offered to the neighbours, and to
+    /// the `further` peers.
+    pub(crate) fn on_accepted(&mut self, arrival: &Arrival, further: &[PeerId]) {
+        let key = arrival.stored.key;
+        self.catch_up.on_accepted(key);
+        let Some(pieces) = &arrival.stored.pieces else { return self.budget.add(arrival.bytes()) };
+
+        let transfer = self.remove_transfer(key);
+        self.budget.add(
+            arrival.bytes().saturating_sub(transfer.as_ref().map_or(0, Transfer::piece_bytes)),
+        );
+        let has_offer = |peer: &PeerId| transfer.as_ref().is_some_and(|it| it.has_peer(peer));
+        let neighbours = self.neighbours(arrival.message.topic).chain(further.iter().copied());
+        for peer in neighbours.filter(|peer| !has_offer(peer)).collect::<Vec<_>>() {
+            self.send(peer, Frame::Offer { offer: Box::new(pieces.offer.clone()), has_all: true });
+        }
+        // They were told of each piece, unless gossipsub has brought the message first.
+        for transfer in transfer.iter().filter(|it| !it.is_complete()) {
+            self.outputs
+                .extend(transfer.peers().map(|peer| Output::Send(peer, Frame::HaveAll(key))));
+        }
+    }
+}

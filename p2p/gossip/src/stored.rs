@@ -1,0 +1,80 @@
+//! A message as a node keeps it for its peers, and the key by which nodes name it.
+
+use crate::{OverlayKey, pull::Pieces};
+use codec::{Decode, Encode};
+use libp2p::bytes::Bytes;
+use std::sync::Arc;
+
+/// Longest payload of a small message, in bytes. Between nodes, a longer one travels in pieces.
+pub(crate) const MAX_SMALL_PAYLOAD: usize = 64 << 10;
+
+/// Number of bytes of a payload that are remembered after the message has gone.
+const HEAD_BYTES: usize = 32;
+
+/// The name of a message: a hash of its author, and of the hash that the author has signed.
+///
+/// Unlike gossipsub's id, it is known before the message is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct Key(pub(crate) [u8; 16]);
+
+impl Key {
+    pub(crate) fn new(author: &OverlayKey, signed_hash: &blake3::Hash) -> Self {
+        let mut key = [0; 16];
+        blake3::Hasher::new()
+            .update(author)
+            .update(signed_hash.as_bytes())
+            .finalize_xof()
+            .fill(&mut key);
+        Self(key)
+    }
+}
+
+/// What a peer needs to verify a message.
+#[derive(Clone, Debug)]
+pub(crate) struct Stored {
+    pub(crate) key: Key,
+    /// Milliseconds since the Unix epoch.
+    pub(crate) expires_ms: u64,
+    /// The signed envelope. The payload that readers get is a part of it.
+    pub(crate) data: Bytes,
+    /// `None` for a small message.
+    pub(crate) pieces: Option<Arc<Pieces>>,
+}
+
+/// The beginning of a lost payload, which tells the readers that it concerns. The default is an unknown one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Head {
+    len: u8,
+    bytes: [u8; HEAD_BYTES],
+}
+
+impl Head {
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        let mut head = Self::default();
+        for (kept, byte) in head.bytes.iter_mut().zip(payload) {
+            *kept = *byte;
+            head.len += 1;
+        }
+        head
+    }
+
+    /// Whether the payload may have begun with `prefix`.
+    pub(crate) fn may_start_with(&self, prefix: &[u8]) -> bool {
+        self.bytes.iter().take(self.len.into()).zip(prefix).all(|(kept, wanted)| kept == wanted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn head_excludes_only_prefixes_that_differ_within_it() {
+        let payload = b"chat/0123456789012345678901234567890123456789";
+        let head = Head::of(payload);
+        assert!(head.may_start_with(b"") && head.may_start_with(b"chat/"));
+        assert!(head.may_start_with(&[&payload[..HEAD_BYTES], b"other"].concat()));
+        assert!(!head.may_start_with(b"jobs/"));
+        assert!(Head::default().may_start_with(b"jobs/"));
+    }
+}
