@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use nsn_simulator::{
     clock,
     kernel::kernel,
-    scenarios::{Setup, day, faults, gossip, lookups},
+    scenarios::{Setup, cuts, day, faults, gossip, large, lookups},
 };
 use nsn_testnet::bench::report::Failure;
 use std::{
@@ -41,6 +41,10 @@ enum Scenario {
     Gossip(gossip::Options),
     /// Delay and losses of 1,000 messages a second among 100 nodes, for 10 s
     Burst,
+    /// Delay and copies of large messages, and the delay of small ones beside them
+    Large(large::Options),
+    /// Messages that are lost or repeated while nodes are cut off, the network splits and nodes restart
+    Cuts(cuts::Options),
     /// Time of lookups, also with a quarter of the nodes silent, beside stock libp2p-kad
     Lookups(lookups::Options),
     /// The invariants of the overlay after splits, loss, restarts and changes of reputation
@@ -71,6 +75,8 @@ fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
     let outcomes = match scenario {
         Scenario::Gossip(options) => gossip::run(setup, &options),
         Scenario::Burst => gossip::run_burst(setup),
+        Scenario::Large(options) => large::run(setup, &options),
+        Scenario::Cuts(options) => cuts::run(setup, &options),
         Scenario::Lookups(options) => lookups::run(setup, &options),
         Scenario::Faults(options) => faults::run(setup, &options),
         Scenario::Day(options) => day::run(setup, &options),

@@ -1,6 +1,7 @@
 //! Messages of random authors, in the overlay and in networks of stock gossipsub.
 
 use super::{
+    delays::Delays,
     network::{Installation, SETTLE, Setup, address_of, report_progress, start_all},
     sides::{Figure, OWN, Selection, Side},
 };
@@ -10,7 +11,6 @@ use crate::{
     process::{Process, simulate},
 };
 use clap::builder::RangedU64ValueParser;
-use nsn_base::sync::lock;
 use nsn_p2p::gossip::Topic;
 use nsn_testnet::{
     bench::{
@@ -19,20 +19,15 @@ use nsn_testnet::{
     },
     stock::{
         gossipsub::{self, SETTINGS, Settings},
-        since_stamp, stamped, unix_now,
+        stamped, unix_now,
     },
 };
 use rand::{Rng, seq::IndexedRandom};
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::time::{Instant, sleep, sleep_until};
-
-/// Time after the last message in which a delivery still counts.
-const DRAIN: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stock gossipsub with a near peer beside few random ones, so that the mesh includes it. A node cannot find that
 /// peer by itself, so this is no rival.
@@ -61,38 +56,6 @@ pub struct Options {
     topic: Option<Topic>,
     #[command(flatten)]
     selection: Selection,
-}
-
-/// A message at one of its readers.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Delivery {
-    reader: Host,
-    /// It names the message, since no two readings of the clock are equal.
-    published: Duration,
-}
-
-/// The delay of each delivery. A copy that comes after gossipsub has forgotten the message does not count again.
-#[derive(Clone, Default)]
-struct Delays(Arc<Mutex<BTreeMap<Delivery, Duration>>>);
-
-impl Delays {
-    fn record(&self, reader: Host, payload: &[u8]) {
-        let now = unix_now();
-        if let Some(delay) = since_stamp(payload, now) {
-            lock(&self.0).entry(Delivery { reader, published: now - delay }).or_insert(delay);
-        }
-    }
-
-    /// All delays in seconds. Each lost one of the `expected` counts as [`DRAIN`], so that losing is never faster.
-    fn secs(&self, expected: usize) -> Vec<f64> {
-        let mut secs: Vec<_> = lock(&self.0).values().map(Duration::as_secs_f64).collect();
-        secs.resize(expected, DRAIN.as_secs_f64());
-        secs
-    }
-
-    fn count(&self) -> u64 {
-        lock(&self.0).len() as u64
-    }
 }
 
 struct Figures {
@@ -156,21 +119,7 @@ pub fn run_burst(setup: Setup) -> Outcomes {
 async fn on_overlay(setup: Setup, options: &Options) -> Result<Figures, Failure> {
     let members = start_all(&Installation::network(setup, options.nodes.into())?).await?;
     let delays = Delays::default();
-    for member in &members {
-        for topic in Topic::ALL {
-            let mut subscription = member.node.overlay.gossip.subscribe(topic)?;
-            let delays = delays.clone();
-            let own = member.node.peer_id();
-            let reader = member.process.host();
-            member.process.spawn(async move {
-                while let Some(message) = subscription.recv().await {
-                    if message.author != own {
-                        delays.record(reader, &message.payload);
-                    }
-                }
-            });
-        }
-    }
+    members.iter().try_for_each(|member| delays.follow(member, &Topic::ALL))?;
 
     let hosts: Vec<_> = members.iter().map(|member| member.process.host()).collect();
     let first_refusal = Arc::new(OnceLock::new());
@@ -240,10 +189,7 @@ async fn carry(
     }
 
     let expected = direct.len() as u64;
-    let deadline = Instant::now() + DRAIN;
-    while delays.count() < expected && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
+    delays.wait_for(expected).await;
     report_progress(&format!("{name}: {} of {expected} deliveries", delays.count()));
     if delays.count() == 0 {
         return Err(format!("{name} has delivered nothing").into());
@@ -259,20 +205,4 @@ async fn carry(
         bytes: real(bytes) / real(expected),
         lost: real(lost),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn second_copy_does_not_hide_a_lost_delivery() {
-        let delays = Delays::default();
-        let payload = stamped(unix_now(), 0);
-        delays.record(Host(1), &payload);
-        delays.record(Host(1), &payload);
-
-        assert_eq!(delays.count(), 1);
-        assert_eq!(delays.secs(2)[1..], [DRAIN.as_secs_f64()]);
-    }
 }

@@ -82,7 +82,7 @@ pub(super) fn report_progress(step: &str) {
 /// What a node of the overlay keeps when it restarts.
 #[derive(Clone)]
 pub(super) struct Installation {
-    host: Host,
+    pub(super) host: Host,
     identity: Identity,
     config: Config,
     chain: Arc<StaticReputation>,

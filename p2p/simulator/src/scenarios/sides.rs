@@ -6,6 +6,16 @@ use nsn_testnet::bench::{
 };
 use serde_json::{Map, Value};
 
+/// A result of the overlay alone.
+pub(super) fn lower_is_better(
+    bench: &'static str,
+    value: f64,
+    unit: &'static str,
+    target: Option<f64>,
+) -> Outcome {
+    Outcome { bench, value: rounded(value), unit, better: "lower", target, detail: Value::Null }
+}
+
 /// The name of the overlay's side.
 pub(super) const OWN: &str = "nsn";
 
