@@ -238,19 +238,36 @@ impl AuthorRateLimiter {
             (!was_pulled || self.can_spend(charge)) && self.take_on_arrival(charge, now);
         if is_allowed {
             self.spend(charge, now_ms);
+            self.spend_in_common(charge, now_ms);
         }
         is_allowed
     }
 
-    /// Charges a message that was caught up or offered.
+    /// Charges a small message that was caught up.
     pub(crate) fn take_pulled(&mut self, charge: Charge, now_ms: u64) -> bool {
-        let in_common = self.spending(self.rates.common, charge);
-        let is_allowed = self.rates.allows(charge.is_bound, charge.tokens())
-            && self.can_spend(charge)
-            && (charge.is_bound || self.common.can_spend(in_common, self.span_time(), self.burst));
+        let is_allowed = self.can_spend_in_common(charge) && self.take_offered(charge, now_ms);
+        if is_allowed {
+            self.spend_in_common(charge, now_ms);
+        }
+        is_allowed
+    }
+
+    /// Charges only the author of an offer. An offer is cheap, so only its pieces count towards the common limit.
+    pub(crate) fn take_offered(&mut self, charge: Charge, now_ms: u64) -> bool {
+        let is_allowed =
+            self.rates.allows(charge.is_bound, charge.tokens()) && self.can_spend(charge);
         if is_allowed {
             self.spend(charge, now_ms);
             self.author(charge).was_pulled = true;
+        }
+        is_allowed
+    }
+
+    /// Charges only the common limit for a verified piece, as for a message of its length.
+    pub(crate) fn take_piece(&mut self, charge: Charge, now_ms: u64) -> bool {
+        let is_allowed = self.can_spend_in_common(charge);
+        if is_allowed {
+            self.spend_in_common(charge, now_ms);
         }
         is_allowed
     }
@@ -291,12 +308,24 @@ impl AuthorRateLimiter {
         self.author(charge).account.can_spend(spending, span_time, burst)
     }
 
+    fn can_spend_in_common(&self, charge: Charge) -> bool {
+        let spending = self.spending(self.rates.common, charge);
+        charge.is_bound || self.common.can_spend(spending, self.span_time(), self.burst)
+    }
+
+    fn first_span(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.max_ttl_ms) / self.span_ms
+    }
+
     fn spend(&mut self, charge: Charge, now_ms: u64) {
-        let first_span = now_ms.saturating_sub(self.max_ttl_ms) / self.span_ms;
+        let first_span = self.first_span(now_ms);
         let spending = self.spending(self.rates.of(charge.is_bound), charge);
         self.author(charge).account.spend(spending, first_span);
+    }
+
+    fn spend_in_common(&mut self, charge: Charge, now_ms: u64) {
         if !charge.is_bound {
-            self.common.spend(self.spending(self.rates.common, charge), first_span);
+            self.common.spend(self.spending(self.rates.common, charge), self.first_span(now_ms));
         }
     }
 }
@@ -348,6 +377,15 @@ mod tests {
         // Ten a second, the burst, and the spans at both ends.
         assert!((1200..=1200 + 20 + 2 * 38).contains(&pulled.count()));
         assert!(!limiter.take_pushed(created(60_000), now, NOW_MS));
+    }
+
+    #[test]
+    fn pieces_use_the_common_limit_and_offers_do_not() {
+        let mut limiter = AuthorRateLimiter::new(&config());
+        let large = |author| charge(key(author), false, Topic::Tasks, 2000);
+        assert!((0..100).all(|author| limiter.take_offered(large(author), NOW_MS)));
+        // The burst of three authors, and their rate for one span.
+        assert_eq!((0..100).filter(|author| limiter.take_piece(large(*author), NOW_MS)).count(), 8);
     }
 
     #[test]

@@ -24,7 +24,7 @@ const MAX_SPANS: u8 = 60;
 pub(crate) const WINDOW_MS: u64 = MAX_SPANS as u64 * SPAN_MS;
 
 /// What remains known of a message that has left the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub(crate) struct Trace {
     pub(crate) topic: Topic,
     pub(crate) created_ms: u64,

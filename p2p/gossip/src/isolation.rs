@@ -29,6 +29,8 @@ pub(crate) struct Isolation {
     has_had_peers: bool,
     alone_since: Option<Instant>,
     is_cut_off: bool,
+    /// The wall clock at the last update. Unlike `Instant`, it goes on while the machine sleeps.
+    updated_ms: Option<u64>,
 }
 
 impl Isolation {
@@ -38,11 +40,20 @@ impl Isolation {
             has_had_peers: false,
             alone_since: None,
             is_cut_off: false,
+            updated_ms: None,
         }
     }
 
     /// Returns a gap when one begins or ends.
-    pub(crate) fn update(&mut self, company: Company, now: Instant) -> Option<Gap> {
+    pub(crate) fn update(&mut self, company: Company, now: Instant, now_ms: u64) -> Option<Gap> {
+        let pause = Duration::from_millis(
+            now_ms.saturating_sub(self.updated_ms.replace(now_ms).unwrap_or(now_ms)),
+        );
+        let was_suspended = self.has_network && pause >= MAX_ALONE;
+        self.on_company(company, now).or(was_suspended.then_some(Gap { is_open: self.is_cut_off }))
+    }
+
+    fn on_company(&mut self, company: Company, now: Instant) -> Option<Gap> {
         if company == Company::None {
             let since = *self.alone_since.get_or_insert(now);
             let begins = self.has_network && !self.is_cut_off && now - since >= MAX_ALONE;
@@ -69,7 +80,7 @@ mod tests {
         let mut now = Instant::now();
         steps.map(|company| {
             now += Duration::from_secs(30);
-            isolation.update(company, now).map(|gap| gap.is_open)
+            isolation.update(company, now, 0).map(|gap| gap.is_open)
         })
     }
 
@@ -86,6 +97,14 @@ mod tests {
     fn short_cut_is_a_gap_only_among_released_peers() {
         assert_eq!(gaps(true, [None, Released, None, Current]), [QUIET; 4]);
         assert_eq!(gaps(true, [Current, None, Released]), [QUIET, QUIET, Some(false)]);
+    }
+
+    #[test]
+    fn suspended_process_has_a_gap() {
+        let mut isolation = Isolation::new(true);
+        let gaps =
+            [0, 1000, 600_000].map(|now_ms| isolation.update(Current, Instant::now(), now_ms));
+        assert_eq!(gaps.map(|gap| gap.is_some()), [false, false, true]);
     }
 
     #[test]

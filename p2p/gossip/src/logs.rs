@@ -15,14 +15,17 @@ use prometheus_endpoint::{Counter, U64};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, Weak},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::sync::watch;
 
-/// Bytes that a log keeps of received messages, and as many of this node's own. It exceeds the burst of a bound author,
-/// since peers pull large messages from the log. The received messages of all topics take at most 264 MiB.
-const CONTROL_BYTES: usize = 40 << 20;
-const BULK_BYTES: usize = 64 << 20;
+/// Bytes that a log keeps of received messages, and as many of this node's own.
+const CONTROL_BYTES: usize = 24 << 20;
+const BULK_BYTES: usize = 48 << 20;
+
+/// Time for which messages may take twice as much, which exceeds the burst of a bound author. The received messages of
+/// all topics then take 336 MiB.
+const GRACE: Duration = Duration::from_secs(30);
 
 /// Number of the newest messages that wait for a slow subscriber even beyond that, unless a backlog is set. They take
 /// at most 256 MiB.
@@ -39,6 +42,7 @@ fn limits_of(channel: Channel, config: &Config) -> Limits {
         readable: backlog.unwrap_or(u64::MAX),
         spared: backlog.unwrap_or(spared),
         bytes: bytes.max(config.max_payload_on(channel).saturating_mul(2)),
+        grace: GRACE,
         age: config.max_ttl,
     }
 }
@@ -221,7 +225,7 @@ impl LogWriter {
     pub(crate) fn interrupt(&self, is_cut_off: bool, now: Instant) {
         for topic in Topic::ALL {
             let log = &mut lock(&self.of(topic).state).log;
-            log.interrupt(Head::default(), now);
+            log.interrupt(Head::UNKNOWN, now);
             log.is_cut_off = is_cut_off;
         }
     }

@@ -139,7 +139,9 @@ pub(crate) struct Limits {
     pub(crate) readable: u64,
     /// Number of the newest messages that stay beyond `bytes` and `age` while a subscriber has not read them.
     pub(crate) spared: u64,
+    /// Messages that are younger than `grace` may take as much again, since peers may still be pulling them.
     pub(crate) bytes: usize,
+    pub(crate) grace: Duration,
     pub(crate) age: Duration,
 }
 
@@ -277,10 +279,18 @@ impl MessageLog {
         for is_own in [false, true] {
             while let Some(number) = self.lane_mut(is_own).shares.surplus(limit)
                 && !self.is_spared(number, subscribers)
+                && !self.is_in_grace(number, now)
             {
                 self.evict(number, now);
             }
         }
+    }
+
+    fn is_in_grace(&self, number: u64, now: Instant) -> bool {
+        self.entries.get(&number).is_some_and(|entry| {
+            let lane = if entry.arrival.is_own { &self.own } else { &self.received };
+            now - entry.arrived < self.limits.grace && lane.shares.bytes() <= 2 * self.limits.bytes
+        })
     }
 
     fn is_spared<'a>(

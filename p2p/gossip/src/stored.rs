@@ -41,16 +41,19 @@ pub(crate) struct Stored {
     pub(crate) pieces: Option<Arc<Pieces>>,
 }
 
-/// The beginning of a lost payload, which tells the readers that it concerns. The default is an unknown one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+/// The beginning of a lost payload, which tells the readers that it concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub(crate) struct Head {
+    /// Below [`HEAD_BYTES`] it is the whole payload, and above it the payload is unknown.
     len: u8,
     bytes: [u8; HEAD_BYTES],
 }
 
 impl Head {
+    pub(crate) const UNKNOWN: Self = Self { len: u8::MAX, bytes: [0; HEAD_BYTES] };
+
     pub(crate) fn of(payload: &[u8]) -> Self {
-        let mut head = Self::default();
+        let mut head = Self { len: 0, ..Self::UNKNOWN };
         for (kept, byte) in head.bytes.iter_mut().zip(payload) {
             *kept = *byte;
             head.len += 1;
@@ -60,7 +63,8 @@ impl Head {
 
     /// Whether the payload may have begun with `prefix`.
     pub(crate) fn may_start_with(&self, prefix: &[u8]) -> bool {
-        self.bytes.iter().take(self.len.into()).zip(prefix).all(|(kept, wanted)| kept == wanted)
+        let compared = prefix.get(..HEAD_BYTES).unwrap_or(prefix);
+        self.bytes.get(..self.len.into()).is_none_or(|known| known.starts_with(compared))
     }
 }
 
@@ -74,7 +78,7 @@ mod tests {
         let head = Head::of(payload);
         assert!(head.may_start_with(b"") && head.may_start_with(b"chat/"));
         assert!(head.may_start_with(&[&payload[..HEAD_BYTES], b"other"].concat()));
-        assert!(!head.may_start_with(b"jobs/"));
-        assert!(Head::default().may_start_with(b"jobs/"));
+        assert!(!head.may_start_with(b"jobs/") && !Head::of(b"j").may_start_with(b"jobs/"));
+        assert!(Head::UNKNOWN.may_start_with(b"jobs/"));
     }
 }

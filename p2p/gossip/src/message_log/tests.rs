@@ -5,8 +5,13 @@ use crate::{Topic, identity::peer_id_of};
 use proptest::prelude::*;
 use std::iter;
 
-const LIMITS: Limits =
-    Limits { readable: 8, spared: 8, bytes: 3 * ENTRY_BYTES - 1, age: Duration::from_secs(60) };
+const LIMITS: Limits = Limits {
+    readable: 8,
+    spared: 8,
+    bytes: 3 * ENTRY_BYTES - 1,
+    grace: Duration::ZERO,
+    age: Duration::from_secs(60),
+};
 const ROOMY: Limits = Limits { readable: u64::MAX, bytes: 20 * ENTRY_BYTES, ..LIMITS };
 
 /// A message with its number as creation time. The first byte of the payload selects the author.
@@ -98,6 +103,18 @@ fn busy_author_displaces_only_its_own_messages() {
 }
 
 #[test]
+fn largest_message_stays_for_its_grace_in_a_full_log() {
+    let grace = Duration::from_secs(30);
+    let mut log = MessageLog::new(1, Limits { grace, ..ROOMY });
+    (0..18).for_each(|author| append(&mut log, author.into(), &[author]));
+    append(&mut log, 99, &[99; 5 * ENTRY_BYTES]);
+    assert_eq!(numbers(&log, Start::Oldest).last(), Some(&99));
+
+    log.trim(&iter::empty(), Instant::now() + grace);
+    assert_eq!(numbers(&log, Start::Oldest), (0..18).collect::<Vec<_>>());
+}
+
+#[test]
 fn reported_loss_is_a_gap_for_its_prefix_until_it_is_forgotten() {
     let now = Instant::now();
     let mut log = MessageLog::new(1, ROOMY);
@@ -169,7 +186,7 @@ proptest! {
                     log.append(Arrival { is_own, ..arrival(number, payload) }, &iter::empty(), now);
                 }
                 Step::Wait => now += limits.age,
-                Step::Interrupt => log.interrupt(Head::default(), now),
+                Step::Interrupt => log.interrupt(Head::UNKNOWN, now),
                 Step::Read(count) => {
                     let filter = Filter { prefix: prefix.clone(), has_own };
                     let mut cursor = log.cursor(Start::After(position.parse().unwrap()), filter);

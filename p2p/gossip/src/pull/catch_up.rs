@@ -7,7 +7,8 @@
 //! Losses that neither side can see are found by a summary to one neighbour after the other.
 
 use super::{
-    Context, Exchange, Note, Output,
+    Context, Exchange, Output,
+    attempts::Attempts,
     frame::{Frame, MAX_ELEMENTS, Part},
     pieces::PIECE_BYTES,
     window::MAX_REQUESTS,
@@ -21,9 +22,11 @@ use crate::{
 };
 use codec::Encode;
 use libp2p::bytes::Bytes;
+use lru::LruCache;
 use rand::seq::IteratorRandom;
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
+    num::NonZeroUsize,
     time::{Duration, Instant},
 };
 
@@ -32,6 +35,12 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Number of messages after which no further span is listed for one summary.
 const MAX_LISTED: usize = 4096;
+
+/// Time after which an unchanged span is listed for a peer again. That may have had no room for it, or a wrong clock.
+const RELIST_TIME: Duration = Duration::from_secs(15);
+
+/// Number of messages whose requests are remembered, and of reported losses. Each takes 100 bytes.
+const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
 /// Maximum number of wanted messages for each peer, of 20 bytes each.
 const MAX_WANTED: usize = 32_768;
@@ -45,6 +54,11 @@ const MAX_MISSING: usize = 4096;
 /// Bytes of an answer beside the payload.
 const ANSWER_BYTES: usize = 128;
 
+struct Listing {
+    digest: u64,
+    at: Instant,
+}
+
 /// The state of catching up with one peer.
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -52,8 +66,8 @@ pub(super) struct Comparison {
     pub(super) is_due: bool,
     /// Whether it has got a summary, so that it may send lists.
     is_started: bool,
-    /// The digest that each span had when it was listed for the peer. It is not listed again unless that changes.
-    listed: BTreeMap<u64, u64>,
+    /// The spans that were listed for the peer.
+    listed: BTreeMap<u64, Listing>,
     /// What it has listed and this node lacks.
     wanted: VecDeque<Listed>,
     /// Those of them that were requested from some peer. They are wanted again unless they arrive.
@@ -81,17 +95,20 @@ impl Comparison {
     }
 }
 
+/// A message that a peer could not deliver. Peers may say different things of it, and each is reported.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Missing {
+    key: Key,
     /// `None` if the peer has forgotten the message.
     trace: Option<Trace>,
-    lost_at: Instant,
 }
 
 /// The state of catching up that concerns all peers.
 pub(super) struct CatchUp {
-    /// When each message was last requested. Bounded by the peers' windows.
-    requested: HashMap<Key, Instant>,
-    missing: HashMap<Key, Missing>,
+    requested: LruCache<Key, Attempts>,
+    /// With the times at which they count as lost.
+    missing: HashMap<Missing, Instant>,
+    reported: LruCache<Missing, ()>,
     /// Whether any peer has wanted messages.
     is_waiting: bool,
     next_round: Instant,
@@ -100,8 +117,9 @@ pub(super) struct CatchUp {
 impl CatchUp {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            requested: HashMap::new(),
+            requested: LruCache::sparse(MAX_REMEMBERED),
             missing: HashMap::new(),
+            reported: LruCache::sparse(MAX_REMEMBERED),
             is_waiting: false,
             next_round: now,
         }
@@ -112,12 +130,9 @@ impl CatchUp {
     }
 
     pub(super) fn release(&mut self, key: Key) {
-        self.requested.remove(&key);
-    }
-
-    pub(super) fn on_accepted(&mut self, key: Key) {
-        self.release(key);
-        self.missing.remove(&key);
+        if let Some(attempts) = self.requested.peek_mut(&key) {
+            attempts.on_refusal();
+        }
     }
 }
 
@@ -166,11 +181,11 @@ impl Exchange {
         let comparison = &mut link.comparison;
         let history = cx.logs.history();
         let own = history.summary(cx.now_ms);
-        comparison.listed = comparison.listed.split_off(&own.first);
+        comparison.listed.retain(|_, listing| cx.now - listing.at < RELIST_TIME);
 
         let mut count = 0;
         for (number, span) in history.differing(theirs) {
-            if comparison.listed.get(&number) == Some(&span.digest) {
+            if comparison.listed.get(&number).is_some_and(|it| it.digest == span.digest) {
                 continue;
             }
             if count >= MAX_LISTED || !self.budget.take(client, span.messages.encoded_size()) {
@@ -179,7 +194,7 @@ impl Exchange {
                 break;
             }
             count += span.messages.len();
-            comparison.listed.insert(number, span.digest);
+            comparison.listed.insert(number, Listing { digest: span.digest, at: cx.now });
             let lists = span.messages.chunks(MAX_ELEMENTS).map(|it| Frame::List(it.to_vec()));
             self.outputs.extend(lists.map(|frame| Output::Send(from, frame)));
         }
@@ -216,14 +231,14 @@ impl Exchange {
             let part = Part { key, piece: None };
             let link = self.links.get_mut(&peer)?;
             link.comparison.deferred.push(listed);
-            let is_free =
-                self.catch_up.requested.get(&key).is_none_or(|at| cx.now - *at > patience);
+            let attempts = self.catch_up.requested.get_or_insert_mut(key, Attempts::default);
+            let is_free = attempts.allows_another(patience, cx.now);
             // Each peer that has a large message is asked for its offer, and so becomes a source of pieces.
             if (is_free || transfer.is_some()) && !link.window.contains(part) {
                 let payload_len = listed.payload_len as usize;
                 let bytes = if payload_len > MAX_SMALL_PAYLOAD { PIECE_BYTES } else { payload_len };
                 link.window.push(part, bytes + ANSWER_BYTES, cx.now);
-                self.catch_up.requested.insert(key, cx.now);
+                attempts.begin(cx.now);
                 return Some(part);
             }
         }
@@ -291,29 +306,34 @@ impl Exchange {
         // cause a gap.
         let created_ms = trace.map_or(cx.now_ms.saturating_sub(WINDOW_MS), |it| it.created_ms);
         let is_expected = created_ms >= cx.logs.history().started_ms && link.is_neighbour();
-        if !is_expected || self.notes.contains(&key) || cx.logs.history().contains(key) {
-            return;
-        }
-        if self.catch_up.missing.len() < MAX_MISSING {
-            self.catch_up
-                .missing
-                .entry(key)
-                .or_insert(Missing { trace, lost_at: cx.now + MISSING_TIME });
-        } else {
-            self.report_loss(key, trace);
+        if is_expected && !self.notes.contains(&key) {
+            self.expect(key, trace, cx.now);
         }
     }
 
-    fn report_loss(&mut self, key: Key, trace: Option<Trace>) {
-        self.notes.put(key, Note::Lost);
-        let head = trace.map(|it| it.head).unwrap_or_default();
-        let topics =
-            Topic::ALL.into_iter().filter(|topic| trace.is_none_or(|it| it.topic == *topic));
+    /// Reports a message as lost, unless a peer brings it soon.
+    pub(super) fn expect(&mut self, key: Key, trace: Option<Trace>, now: Instant) {
+        let missing = Missing { key, trace };
+        if self.catch_up.missing.len() < MAX_MISSING {
+            self.catch_up.missing.entry(missing).or_insert(now + MISSING_TIME);
+        } else {
+            self.report_loss(missing);
+        }
+    }
+
+    fn report_loss(&mut self, missing: Missing) {
+        if self.catch_up.reported.put(missing, ()).is_some() {
+            return;
+        }
+        let head = missing.trace.map_or(Head::UNKNOWN, |it| it.head);
+        let topics = Topic::ALL
+            .into_iter()
+            .filter(|topic| missing.trace.is_none_or(|it| it.topic == *topic));
         self.outputs.extend(topics.map(|topic| Output::Lost { topic, head }));
     }
 
     /// Wants the deferred messages again, and reports those that no peer has brought.
-    pub(super) fn check_wanted(&mut self, now: Instant) {
+    pub(super) fn check_wanted(&mut self, cx: &Context<'_>) {
         self.catch_up.is_waiting = self.links.values().any(|link| link.comparison.is_waiting());
         for Comparison { wanted, deferred, .. } in
             self.links.values_mut().map(|it| &mut it.comparison)
@@ -323,12 +343,15 @@ impl Exchange {
             deferred.shrink_to_fit();
         }
 
-        let patience = self.patience();
-        self.catch_up.requested.retain(|_, at| now - *at <= patience);
-        let lost: Vec<_> = self.catch_up.missing.extract_if(|_, it| it.lost_at <= now).collect();
-        for (key, Missing { trace, .. }) in lost {
-            if !self.transfers.contains_key(&key) {
-                self.report_loss(key, trace);
+        if !self.catch_up.is_waiting {
+            self.catch_up.requested = LruCache::sparse(MAX_REMEMBERED);
+        }
+        let due: Vec<_> = self.catch_up.missing.extract_if(|_, at| *at <= cx.now).collect();
+        for (missing, _) in due {
+            if !self.transfers.contains_key(&missing.key)
+                && !cx.logs.history().contains(missing.key)
+            {
+                self.report_loss(missing);
             }
         }
     }

@@ -8,16 +8,23 @@ use super::{
 };
 use crate::{
     PeerId, Topic,
-    author_rates::Charge,
     envelope::is_signature_of,
-    history::Trace,
     identity::peer_id_of,
     message_log::Arrival,
-    stored::{Head, Key},
+    shares::Owner,
+    stored::Key,
     validate::{Origin, Reason, Refusal, ValidationJob},
 };
 use libp2p::bytes::Bytes;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// Maximum number of transfers without any piece that a neighbour can begin, and another peer. Further messages are
+/// caught up later.
+const MAX_EMPTY_OF_NEIGHBOUR: usize = 256;
+const MAX_EMPTY_OF_STRANGER: usize = 16;
+
+/// Time without a piece after which a transfer is evicted before those that make progress.
+const IDLE_TIME: Duration = Duration::from_secs(5);
 
 impl Exchange {
     pub(super) fn on_offer(
@@ -47,6 +54,15 @@ impl Exchange {
 
     /// Begins the transfer of an offered message, or refuses it.
     fn consider(&mut self, from: PeerId, offer: Offer, was_requested: bool, cx: &mut Context<'_>) {
+        let is_neighbour = self.links.get(&from).is_some_and(|link| link.is_neighbour());
+        let empty =
+            self.transfers.values().filter(|it| it.introducer == from && it.piece_bytes() == 0);
+        if empty.count()
+            >= if is_neighbour { MAX_EMPTY_OF_NEIGHBOUR } else { MAX_EMPTY_OF_STRANGER }
+        {
+            return self.compare_with(&from);
+        }
+
         let key = offer.key();
         let beginning = match offer.open(cx.validator.chain()) {
             Ok(beginning) => beginning,
@@ -60,40 +76,38 @@ impl Exchange {
             }
         };
 
-        let topic = beginning.topic;
-        let trace = Trace {
-            topic,
-            created_ms: beginning.header.created_ms,
-            head: Head::of(&beginning.payload),
-        };
-        match self.admit(offer, beginning, cx) {
-            Ok(transfer) => {
+        match self.admit(&offer, &beginning, cx) {
+            Ok(is_bound) => {
+                let mut transfer = Transfer::new(offer, beginning, is_bound, from, cx.now);
+                transfer.is_credible = is_neighbour;
                 self.shares.add(transfer.owner, (transfer.began, key), transfer.bytes);
                 self.transfers.insert(key, transfer);
-                self.evict_surplus();
+                self.evict_surplus(cx.now);
             }
             Err(refusal) => {
                 match refusal {
                     Refusal::Ignore(Reason::Expired) if was_requested => {
-                        self.on_gone(from, key, Some(trace), cx)
+                        self.on_gone(from, key, Some(beginning.trace()), cx);
                     }
+                    // It may be a replay. If it is a loss, a summary will show that.
+                    Refusal::Ignore(Reason::Expired) => {}
                     Refusal::Ignore(_) => self.on_refused(key, cx.now),
                     // Another peer may offer it with the right signature.
                     Refusal::Reject(_) => self.on_forged(&from, key),
                 }
-                self.outputs.push(Output::Refused { from, topic: Some(topic), refusal });
+                self.outputs.push(Output::Refused { from, topic: Some(beginning.topic), refusal });
             }
         }
     }
 
-    /// Checks an offer like a message, and charges its author for the whole length.
+    /// Checks an offer like a message, and charges its author for the whole length. Returns whether that is bound.
     fn admit(
         &self,
-        offer: Offer,
-        beginning: Beginning,
+        offer: &Offer,
+        beginning: &Beginning,
         cx: &mut Context<'_>,
-    ) -> Result<Transfer, Refusal> {
-        let Beginning { topic, header, .. } = beginning;
+    ) -> Result<bool, Refusal> {
+        let &Beginning { topic, header, .. } = beginning;
         let is_bound = cx.validator.check_author(topic, &offer.author)?;
         cx.validator.check_age(header, cx.now_ms)?;
         cx.validator.check_payload(topic, header, &beginning.payload)?;
@@ -101,19 +115,11 @@ impl Exchange {
             return Err(Refusal::Reject(Reason::WronglySigned));
         }
 
-        let author = offer.author;
-        let charge = Charge {
-            author,
-            is_bound,
-            topic,
-            created_ms: header.created_ms,
-            bytes: header.payload_len,
-        };
-        if !self.is_charged(offer.key()) && !cx.limiter.take_pulled(charge, cx.now_ms) {
+        let charge = beginning.charge(Owner { key: offer.author, is_bound }, header.payload_len);
+        if !self.is_charged(offer.key()) && !cx.limiter.take_offered(charge, cx.now_ms) {
             return Err(Refusal::Ignore(Reason::Allowance));
         }
-        let may_forward = cx.limiter.take_on_arrival(charge, cx.now);
-        Ok(Transfer::new(offer, beginning, is_bound, may_forward, cx.now))
+        Ok(is_bound)
     }
 
     /// Whether the author of a message was charged for it at its offer.
@@ -124,11 +130,6 @@ impl Exchange {
     /// The topic of an unfinished transfer.
     pub(crate) fn topic_of(&self, key: Key) -> Option<Topic> {
         self.transfers.get(&key).map(|transfer| transfer.beginning.topic)
-    }
-
-    /// Whether a message that has come in pieces may go on to released peers.
-    pub(crate) fn may_forward(&self, key: Key) -> bool {
-        self.transfers.get(&key).is_some_and(|transfer| transfer.may_forward)
     }
 
     /// Notes that a peer has pieces; `None` stands for all.
@@ -166,8 +167,9 @@ impl Exchange {
         key: Key,
         index: u32,
         bytes: Bytes,
-        now: Instant,
+        cx: &mut Context<'_>,
     ) {
+        let now = cx.now;
         // A piece that comes after its request was given up is still worth keeping.
         let was_requested = self.end_answered(from, Part { key, piece: Some(index) }, now);
         if !was_requested {
@@ -180,11 +182,18 @@ impl Exchange {
         match transfer.insert(index, bytes, now) {
             Some(true) => {
                 self.shares.add(transfer.owner, (transfer.began, key), len);
+                if !cx
+                    .limiter
+                    .take_piece(transfer.beginning.charge(transfer.owner, PIECE_BYTES), cx.now_ms)
+                {
+                    self.fail(key, now);
+                    return self.on_refused(key, now);
+                }
                 self.budget.add(len);
                 let have = |peer| Output::Send(peer, Frame::Have { key, pieces: vec![index] });
                 self.outputs.extend(transfer.peers_without(index).map(have));
                 self.spread(key, now);
-                self.evict_surplus();
+                self.evict_surplus(now);
             }
             Some(false) => {}
             None => {
@@ -223,10 +232,16 @@ impl Exchange {
     }
 
     pub(super) fn check_transfers(&mut self, now: Instant) {
-        let failed =
-            self.transfers.iter().filter(|(_, it)| it.has_failed(now)).map(|(key, _)| *key);
+        let has_answered = |peer: &PeerId, time| {
+            self.links.get(peer).is_some_and(|it| it.window.has_answered_within(time, now))
+        };
+        let failed = self
+            .transfers
+            .iter()
+            .filter(|(_, it)| it.has_failed(has_answered, now))
+            .map(|(key, _)| *key);
         for key in failed.collect::<Vec<_>>() {
-            self.fail(key);
+            self.fail(key, now);
         }
 
         for key in self.transfers.keys().copied().collect::<Vec<_>>() {
@@ -239,20 +254,27 @@ impl Exchange {
         }
     }
 
-    fn evict_surplus(&mut self) {
+    fn evict_surplus(&mut self, now: Instant) {
         // Proofs and state add to the two largest messages that the limit must hold.
         let limit =
             self.max_unfinished_bytes.saturating_add(self.max_unfinished_bytes / 16 + (256 << 10));
-        while let Some((_, key)) = self.shares.surplus(limit) {
-            self.fail(key);
+        while let Some((_, largest)) = self.shares.surplus(limit) {
+            let idle = self.transfers.iter().filter(|(_, it)| now - it.last_piece_at > IDLE_TIME);
+            let key = idle.min_by_key(|(_, it)| it.last_piece_at).map_or(largest, |(key, _)| *key);
+            // It leaves by itself in a moment.
+            if self.transfers.get(&key).is_none_or(|transfer| transfer.is_validating) {
+                return;
+            }
+            self.fail(key, now);
         }
     }
 
-    fn fail(&mut self, key: Key) {
-        let Some(Transfer { beginning, .. }) = self.remove_transfer(key) else { return };
+    fn fail(&mut self, key: Key, now: Instant) {
+        let Some(transfer) = self.remove_transfer(key) else { return };
         self.notes.put(key, Note::Unfinished);
-        self.outputs
-            .push(Output::Lost { topic: beginning.topic, head: Head::of(&beginning.payload) });
+        if transfer.is_credible {
+            self.expect(key, Some(transfer.trace()), now);
+        }
     }
 
     pub(super) fn remove_transfer(&mut self, key: Key) -> Option<Transfer> {
@@ -268,7 +290,6 @@ impl Exchange {
     /// the `further` peers.
     pub(crate) fn on_accepted(&mut self, arrival: &Arrival, further: &[PeerId]) {
         let key = arrival.stored.key;
-        self.catch_up.on_accepted(key);
         let Some(pieces) = &arrival.stored.pieces else { return self.budget.add(arrival.bytes()) };
 
         let transfer = self.remove_transfer(key);

@@ -8,6 +8,7 @@
 //!
 //! All requests to a peer share one `window`. `behaviour` moves the frames.
 
+mod attempts;
 mod behaviour;
 mod budget;
 mod catch_up;
@@ -90,9 +91,7 @@ enum Note {
     Refused {
         until: Instant,
     },
-    /// Its loss was reported.
-    Lost,
-    /// Its transfer has failed, which was reported as a loss. Its author has been charged for it.
+    /// Its transfer has failed. Its author has been charged for it.
     Unfinished,
 }
 
@@ -105,6 +104,8 @@ struct Link {
     /// The transfers in which it may have a piece to request.
     ready: BTreeSet<Rank>,
     comparison: Comparison,
+    /// Whether frames were lost since the last tick.
+    is_broken: bool,
 }
 
 impl Link {
@@ -170,6 +171,7 @@ impl Exchange {
             window: Window::new(),
             ready: BTreeSet::new(),
             comparison: Comparison::default(),
+            is_broken: false,
         };
         self.links.entry(peer).or_insert_with(new).address = address;
     }
@@ -200,12 +202,9 @@ impl Exchange {
             .map(|(peer, _)| *peer)
     }
 
-    /// Handles the loss of frames from or to a peer.
+    /// Notes the loss of frames from or to a peer. The next tick repairs it.
     pub(crate) fn on_broken(&mut self, peer: &PeerId) {
-        let Some(link) = self.links.get_mut(peer) else { return };
-        link.window.abandon();
-        link.comparison.restart();
-        self.transfers.values_mut().for_each(|transfer| transfer.tell_again(peer));
+        self.links.entry(*peer).and_modify(|link| link.is_broken = true);
     }
 
     /// Handles a frame of a peer that was added.
@@ -223,7 +222,7 @@ impl Exchange {
             Frame::Offer { offer, has_all } => self.on_offer(from, *offer, has_all, cx),
             Frame::Have { key, pieces } => self.on_have(from, key, Some(&pieces)),
             Frame::HaveAll(key) => self.on_have(from, key, None),
-            Frame::Piece { key, index, bytes } => self.on_piece(from, key, index, bytes, cx.now),
+            Frame::Piece { key, index, bytes } => self.on_piece(from, key, index, bytes, cx),
             Frame::Gone { part, trace } if self.end_refused(from, part) => match part.piece {
                 Some(_) => _ = self.transfers.entry(part.key).and_modify(|it| it.distrust(&from)),
                 None => self.on_gone(from, part.key, trace, cx),
@@ -318,7 +317,7 @@ impl Exchange {
         self.next_check = cx.now + CHECK_INTERVAL;
 
         self.check_transfers(cx.now);
-        self.check_wanted(cx.now);
+        self.check_wanted(cx);
         for peer in self.links.keys().copied().collect::<Vec<_>>() {
             self.fill_window(peer, cx);
         }
@@ -327,7 +326,14 @@ impl Exchange {
     /// Does the periodic work.
     pub(crate) fn on_tick(&mut self, cx: &Context<'_>) {
         self.budget.on_tick(cx.logs.bytes() + self.shares.bytes());
-        self.links.values_mut().for_each(|link| link.window.expire(cx.now));
+        for (peer, link) in &mut self.links {
+            link.window.expire(cx.now);
+            if std::mem::take(&mut link.is_broken) {
+                link.window.abandon();
+                link.comparison.restart();
+                self.transfers.values_mut().for_each(|transfer| transfer.tell_again(peer));
+            }
+        }
         self.send_summaries(cx);
     }
 }

@@ -6,9 +6,12 @@
 use super::frame::Offer;
 use crate::{
     EnvelopeError, OverlayKey, Protocols, Topic,
+    author_rates::Charge,
     envelope::{Header, SIGNATURE, hash_prefix},
+    history::Trace,
     pubsub_signature::PubsubSignature,
-    stored::MAX_SMALL_PAYLOAD,
+    shares::Owner,
+    stored::{Head, MAX_SMALL_PAYLOAD},
 };
 use bao_tree::{
     BaoTree, BlockSize, ChunkNum, ChunkRanges,
@@ -112,6 +115,22 @@ pub(super) struct Beginning {
     pub(super) payload: Bytes,
     /// Number of hashed bytes before the envelope.
     pub(super) prefix_len: usize,
+}
+
+impl Beginning {
+    pub(super) fn trace(&self) -> Trace {
+        Trace {
+            topic: self.topic,
+            created_ms: self.header.created_ms,
+            head: Head::of(&self.payload),
+        }
+    }
+
+    /// The charge for so many bytes of the message.
+    pub(super) fn charge(&self, owner: Owner, bytes: usize) -> Charge {
+        let Owner { key: author, is_bound } = owner;
+        Charge { author, is_bound, topic: self.topic, created_ms: self.header.created_ms, bytes }
+    }
 }
 
 impl Offer {

@@ -2,8 +2,10 @@
 
 use super::{frame::Offer, pieces::PIECE_BYTES, *};
 use crate::{
-    Config, Envelope, Filter, GossipMetrics, Logs, PageLimits, Protocols, Standing, Start,
+    Config, Envelope, EnvelopeRef, Filter, GossipMetrics, Logs, PageLimits, Protocols, Standing,
+    Start,
     author_rates::Charge,
+    history::Listed,
     simulated_chain::{GENESIS, StaticReputation},
     validate::{
         Origin,
@@ -27,6 +29,8 @@ enum Conduct {
     AltersOffers,
     Stalls,
     AsksAgainAndAgain,
+    /// Refuses each request, and offers the same again at once.
+    Retracts,
     /// Sends nothing at all.
     Gone,
 }
@@ -205,6 +209,17 @@ impl Network {
                     _ => spoil(beginning),
                 }
             }
+            (Conduct::Retracts, Frame::Piece { key, index, .. }) => {
+                let part = Part { key: *key, piece: Some(*index) };
+                return vec![Frame::Gone { part, trace: None }, Frame::HaveAll(*key)];
+            }
+            (Conduct::Retracts, Frame::Message { author, data, topic }) => {
+                let hash =
+                    EnvelopeRef::parse(data).unwrap().hash(&Protocols::new(&GENESIS), topic.name());
+                let key = Key::new(author, &hash);
+                let gone = Frame::Gone { part: Part { key, piece: None }, trace: None };
+                return vec![gone, Frame::List(vec![Listed { key, payload_len: 100 }])];
+            }
             (Conduct::AsksAgainAndAgain, Frame::Request(_)) => return vec![frame; 200],
             _ => {}
         }
@@ -269,7 +284,9 @@ fn each_node_gets_each_piece_once() {
 #[test]
 fn honest_nodes_get_all_messages_beside_a_third_of_liars() {
     use Conduct::*;
-    for lie in [OffersAndDoesNotSend, SendsWrongData, AltersOffers, Stalls, AsksAgainAndAgain] {
+    for lie in
+        [OffersAndDoesNotSend, SendsWrongData, AltersOffers, Stalls, AsksAgainAndAgain, Retracts]
+    {
         let conducts = [Honest, Honest, lie].repeat(4);
         let mut network = Network::new(&conducts, 3, &Config::default());
         network.publish(1, LARGE, 60_000);
@@ -301,7 +318,7 @@ fn author_that_vanishes_leaves_only_a_gap_for_its_prefix() {
     network.run(30);
     assert!(network.honest().all(|node| node.exchange.unfinished_bytes() > 0));
 
-    network.run(35);
+    network.run(40);
     for node in network.honest() {
         assert_eq!((node.read(b"chat/"), node.read(b"jobs/")), ((0, true), (0, false)));
         assert_eq!((node.lost, node.exchange.unfinished_bytes()), (1, 0));

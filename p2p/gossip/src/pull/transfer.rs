@@ -1,10 +1,13 @@
 //! One large message while it arrives: its pieces, and which peers have the others. The caller passes the time.
 
 use super::{
+    attempts::Attempts,
     frame::{Frame, MAX_ELEMENTS, Offer},
     pieces::Beginning,
 };
-use crate::{PeerId, pubsub_signature::PubsubSignature, shares::Owner, stored::Key};
+use crate::{
+    PeerId, history::Trace, pubsub_signature::PubsubSignature, shares::Owner, stored::Key,
+};
 use fixedbitset::FixedBitSet;
 use libp2p::bytes::Bytes;
 use std::{
@@ -41,7 +44,7 @@ struct Piece {
 struct Slot {
     /// Number of peers that have the piece.
     holders: usize,
-    requested_at: Option<Instant>,
+    attempts: Attempts,
 }
 
 /// A peer that takes part in a transfer.
@@ -60,12 +63,14 @@ pub(super) struct Transfer {
     pub(super) owner: Owner,
     pub(super) rank: Rank,
     pub(super) began: Instant,
-    /// Whether released peers would accept it by their rate limits.
-    pub(super) may_forward: bool,
+    /// The peer whose offer has begun it.
+    pub(super) introducer: PeerId,
+    /// Whether that was a neighbour, or a piece has come. Otherwise its failure is no loss.
+    pub(super) is_credible: bool,
     pub(super) is_validating: bool,
     /// The memory that it is charged.
     pub(super) bytes: usize,
-    last_piece_at: Instant,
+    pub(super) last_piece_at: Instant,
     held: FixedBitSet,
     pieces: BTreeMap<u32, Piece>,
     slots: Vec<Slot>,
@@ -81,7 +86,7 @@ impl Transfer {
         offer: Offer,
         beginning: Beginning,
         is_bound: bool,
-        may_forward: bool,
+        introducer: PeerId,
         now: Instant,
     ) -> Self {
         let pieces = offer.pieces();
@@ -91,7 +96,8 @@ impl Transfer {
             offer,
             beginning,
             began: now,
-            may_forward,
+            introducer,
+            is_credible: false,
             is_validating: false,
             bytes: BASE_BYTES,
             last_piece_at: now,
@@ -111,9 +117,23 @@ impl Transfer {
         self.pieces.len() == self.slots.len()
     }
 
-    pub(super) fn has_failed(&self, now: Instant) -> bool {
-        !self.is_validating
-            && (now - self.last_piece_at > MAX_STALL || now - self.began > MAX_DURATION)
+    /// `has_answered` says whether a peer has answered any request within a time. A transfer that only waits for
+    /// its turn at such a peer has not failed.
+    pub(super) fn has_failed(
+        &self,
+        has_answered: impl Fn(&PeerId, Duration) -> bool,
+        now: Instant,
+    ) -> bool {
+        let is_source = |(peer, holder): (&PeerId, &Holder)| {
+            !holder.has.is_subset(&self.held) && has_answered(peer, MAX_STALL)
+        };
+        let is_stalled =
+            now - self.last_piece_at > MAX_STALL && !self.holders.iter().any(is_source);
+        !self.is_validating && (is_stalled || now - self.began > MAX_DURATION)
+    }
+
+    pub(super) fn trace(&self) -> Trace {
+        self.beginning.trace()
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = PeerId> {
@@ -143,6 +163,7 @@ impl Transfer {
         if let Some(holder) = self.holders.get_mut(peer) {
             holder.pubsub = pubsub;
         }
+        self.offer.pubsub = self.offer.pubsub.or(pubsub);
     }
 
     /// The candidates for gossipsub's signature, the most frequent first.
@@ -193,7 +214,10 @@ impl Transfer {
         }
 
         let offer = || Frame::Offer { offer: Box::new(self.offer.clone()), has_all: false };
-        let offer = (!std::mem::replace(&mut holder.has_offer, true)).then(offer);
+        // The peer's candidate for gossipsub's signature may be spoilt.
+        let needs_offer =
+            !std::mem::replace(&mut holder.has_offer, true) || holder.pubsub != self.offer.pubsub;
+        let offer = needs_offer.then(offer);
         let pieces: Vec<u32> = self.held.difference(&holder.has).map(as_index).collect();
         let key = self.rank.key;
         let lists = pieces.chunks(MAX_ELEMENTS).map(|it| Frame::Have { key, pieces: it.to_vec() });
@@ -219,24 +243,21 @@ impl Transfer {
         let offset = rand::random_range(0..count);
         let priority = |piece: usize| {
             let slot = self.slots.get(piece)?;
-            let is_free = |at| now - at > patience && is_allowed(as_index(piece));
-            slot.requested_at.is_none_or(is_free).then_some((
-                slot.holders,
-                (piece + offset) % count,
-                piece,
-            ))
+            let is_free = slot.attempts.is_first()
+                || slot.attempts.allows_another(patience, now) && is_allowed(as_index(piece));
+            is_free.then_some((slot.holders, (piece + offset) % count, piece))
         };
 
         let (.., piece) =
             self.holders.get(peer)?.has.difference(&self.held).filter_map(priority).min()?;
-        self.slots.get_mut(piece)?.requested_at = Some(now);
+        self.slots.get_mut(piece)?.attempts.begin(now);
         Some(as_index(piece))
     }
 
     /// Lets another peer be asked for a piece at once.
     pub(super) fn release(&mut self, index: u32) {
         if let Some(slot) = self.slots.get_mut(index as usize) {
-            slot.requested_at = None;
+            slot.attempts.on_refusal();
         }
     }
 
@@ -252,6 +273,7 @@ impl Transfer {
         self.bytes += encoded.len();
         self.pieces.insert(index, Piece { encoded, data_len });
         self.last_piece_at = now;
+        self.is_credible = true;
         Some(true)
     }
 

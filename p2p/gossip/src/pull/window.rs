@@ -15,7 +15,7 @@ const FIRST_LIMIT: usize = 2 * PIECE_BYTES;
 const MAX_LIMIT: usize = MAX_REQUESTS * PIECE_BYTES;
 
 /// Time by which an answer may be slower than the quickest one.
-const TARGET_DELAY: Duration = Duration::from_millis(60);
+const TARGET_DELAY: Duration = Duration::from_millis(30);
 
 /// Time after which a request is forgotten.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,6 +36,7 @@ pub(super) struct Window {
     limit: usize,
     quickest: Duration,
     paused_until: Option<Instant>,
+    last_answer_at: Option<Instant>,
 }
 
 impl Window {
@@ -46,6 +47,7 @@ impl Window {
             limit: FIRST_LIMIT,
             quickest: Duration::MAX,
             paused_until: None,
+            last_answer_at: None,
         }
     }
 
@@ -53,6 +55,10 @@ impl Window {
         self.bytes < self.limit
             && self.requests.len() < MAX_REQUESTS
             && self.paused_until.is_none_or(|until| until <= now)
+    }
+
+    pub(super) fn has_answered_within(&self, time: Duration, now: Instant) -> bool {
+        self.last_answer_at.is_some_and(|at| now - at <= time)
     }
 
     pub(super) fn contains(&self, part: Part) -> bool {
@@ -76,6 +82,7 @@ impl Window {
         let is_limiting = self.bytes >= self.limit;
         let Request { bytes, sent, .. } = self.take(part)?;
         let time = now - sent;
+        self.last_answer_at = Some(now);
         self.quickest = self.quickest.min(time);
 
         if time > self.quickest + TARGET_DELAY {

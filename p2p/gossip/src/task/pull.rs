@@ -154,31 +154,32 @@ impl Gossip {
             released.retain(|peer| !mesh.contains(peer));
             released.truncate(self.config.mesh.saturating_sub(mesh.len()));
         }
-        self.send_to_released(arrival, released, behaviours, now);
+        if self.has_released_peers(topic) {
+            self.send_to_released(arrival, released, behaviours, now);
+        }
         has_audience
     }
 
+    /// Whether a subscriber of a topic lacks the pull protocol. Even outside the mesh, it can ask gossipsub for a
+    /// message that was advertised.
+    pub(super) fn has_released_peers(&self, topic: Topic) -> bool {
+        self.peers
+            .iter()
+            .any(|(peer, it)| it.subscribed.contains(topic) && !self.exchange.has_peer(peer))
+    }
+
     /// Hands a large message to gossipsub for the mesh, the direct peers and the `recipients`, as far as they lack
-    /// the pull protocol. Returns whether there are such peers.
+    /// the pull protocol.
     pub(super) fn send_to_released(
         &mut self,
         arrival: &Arrival,
         mut recipients: Vec<PeerId>,
         behaviours: &mut Behaviours<'_>,
         now: Instant,
-    ) -> bool {
+    ) {
         let Arrival { message, stored, .. } = arrival;
         let topic = message.topic;
         recipients.extend(self.direct.recipients(topic, message.payload.len(), now));
-        // The others may still ask for it when gossipsub advertises it.
-        let lacks_protocol = |peer: &PeerId| !self.exchange.has_peer(peer);
-        if !self
-            .peers
-            .iter()
-            .any(|(peer, it)| it.subscribed.contains(topic) && lacks_protocol(peer))
-        {
-            return false;
-        }
 
         let pubsub = stored.pieces.as_ref().and_then(|pieces| pieces.offer.pubsub);
         let raw = RawMessage {
@@ -191,11 +192,10 @@ impl Gossip {
             validated: false,
         };
         behaviours.of(topic.channel()).forward_large(raw, &recipients, now);
-        true
     }
 
     /// Gives readers a gap if this node has been without peers for too long.
-    pub(super) fn check_isolation(&mut self, now: Instant) {
+    pub(super) fn check_isolation(&mut self, now: Instant, now_ms: u64) {
         let subscribers = self.peers.iter().filter(|(_, it)| it.subscribed != Topics::default());
         let identified = subscribers.filter(|(_, it)| it.role.is_some());
         let company = match identified.map(|(peer, _)| self.exchange.has_peer(peer)).max() {
@@ -203,7 +203,7 @@ impl Gossip {
             Some(false) => Company::Released,
             Some(true) => Company::Current,
         };
-        if let Some(gap) = self.isolation.update(company, now) {
+        if let Some(gap) = self.isolation.update(company, now, now_ms) {
             self.logs.interrupt(gap.is_open, now);
         }
     }

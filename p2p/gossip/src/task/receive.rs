@@ -109,9 +109,13 @@ impl Gossip {
         } else {
             self.charge(&job.origin, &arrival, now, now_ms)?;
             self.count_accepted(job, &arrival, now, now_ms);
-            let is_fresh = self.exchange.may_forward(key) && arrival.stored.expires_ms >= now_ms;
-            if matches!(job.origin, Origin::Pieces(_)) && is_fresh {
-                is_bridged = self.send_to_released(&arrival, Vec::new(), behaviours, now);
+            // Released peers would count an expired message, or one above the author's rate by its arrival.
+            is_bridged = matches!(job.origin, Origin::Pieces(_))
+                && arrival.stored.expires_ms >= now_ms
+                && self.has_released_peers(job.topic)
+                && self.limiter.take_on_arrival(Charge::of(&arrival), now);
+            if is_bridged {
+                self.send_to_released(&arrival, Vec::new(), behaviours, now);
             }
             self.exchange.on_accepted(&arrival, &[]);
             self.logs.append(arrival, now);
@@ -153,10 +157,12 @@ impl Gossip {
         now_ms: u64,
     ) -> Result<(), Refusal> {
         let charge = Charge::of(arrival);
+        let was_offered = self.exchange.is_charged(arrival.stored.key);
         let is_allowed = match origin {
-            _ if self.exchange.is_charged(arrival.stored.key) => true,
+            Origin::Pieces(_) => true,
+            Origin::Gossipsub(_) if was_offered => self.limiter.take_on_arrival(charge, now),
             Origin::Gossipsub(_) => self.limiter.take_pushed(charge, now, now_ms),
-            Origin::CatchUp(_) | Origin::Pieces(_) => self.limiter.take_pulled(charge, now_ms),
+            Origin::CatchUp(_) => self.limiter.take_pulled(charge, now_ms),
         };
         if is_allowed { Ok(()) } else { Err(Refusal::Ignore(Reason::Allowance)) }
     }
