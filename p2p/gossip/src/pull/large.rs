@@ -1,132 +1,25 @@
-//! Large messages: admits offers, requests and verifies pieces, and offers them on.
+//! Transfers of large messages: requests and verifies their pieces, offers them on, and ends those that fail.
 
 use super::{
     Context, Exchange, Note, Output,
-    frame::{Frame, Offer, Part},
-    pieces::{Beginning, PIECE_BYTES},
+    frame::{Frame, Part},
+    pieces::PIECE_BYTES,
     transfer::Transfer,
 };
 use crate::{
     PeerId, Topic,
-    envelope::is_signature_of,
     identity::peer_id_of,
     message_log::Arrival,
-    shares::Owner,
     stored::Key,
     validate::{Origin, Reason, Refusal, ValidationJob},
 };
 use libp2p::bytes::Bytes;
 use std::time::{Duration, Instant};
 
-/// Maximum number of transfers without any piece that a neighbour can begin, and another peer. Further messages are
-/// caught up later.
-const MAX_EMPTY_OF_NEIGHBOUR: usize = 256;
-const MAX_EMPTY_OF_STRANGER: usize = 16;
-
 /// Time without a piece after which a transfer is evicted before those that make progress.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
 impl Exchange {
-    pub(super) fn on_offer(
-        &mut self,
-        from: PeerId,
-        offer: Offer,
-        has_all: bool,
-        cx: &mut Context<'_>,
-    ) {
-        let key = offer.key();
-        let pubsub = offer.pubsub;
-        let was_requested = self.end_answered(from, Part { key, piece: None }, cx.now);
-        if !self.transfers.contains_key(&key) {
-            if !self.is_settled(key, cx) {
-                self.consider(from, offer, was_requested, cx);
-            } else if !has_all && cx.logs.find(key).is_some() {
-                self.send(from, Frame::HaveAll(key));
-            }
-        }
-
-        self.on_have(from, key, (!has_all).then_some(&[]));
-        if let Some(transfer) = self.transfers.get_mut(&key) {
-            transfer.add_candidate(&from, pubsub);
-            self.outputs.extend(transfer.tell(from).into_iter().map(|it| Output::Send(from, it)));
-        }
-    }
-
-    /// Begins the transfer of an offered message, or refuses it.
-    fn consider(&mut self, from: PeerId, offer: Offer, was_requested: bool, cx: &mut Context<'_>) {
-        let is_neighbour = self.links.get(&from).is_some_and(|link| link.is_neighbour());
-        let empty =
-            self.transfers.values().filter(|it| it.introducer == from && it.piece_bytes() == 0);
-        if empty.count()
-            >= if is_neighbour { MAX_EMPTY_OF_NEIGHBOUR } else { MAX_EMPTY_OF_STRANGER }
-        {
-            return self.compare_with(&from);
-        }
-
-        let key = offer.key();
-        let beginning = match offer.open(cx.validator.chain()) {
-            Ok(beginning) => beginning,
-            Err(error) => {
-                self.on_forged(&from, key);
-                return self.outputs.push(Output::Refused {
-                    from,
-                    topic: None,
-                    refusal: error.into(),
-                });
-            }
-        };
-
-        match self.admit(&offer, &beginning, cx) {
-            Ok(is_bound) => {
-                let mut transfer = Transfer::new(offer, beginning, is_bound, from, cx.now);
-                transfer.is_credible = is_neighbour;
-                self.shares.add(transfer.owner, (transfer.began, key), transfer.bytes);
-                self.transfers.insert(key, transfer);
-                self.evict_surplus(cx.now);
-            }
-            Err(refusal) => {
-                match refusal {
-                    Refusal::Ignore(Reason::Expired) if was_requested => {
-                        self.on_gone(from, key, Some(beginning.trace()), cx);
-                    }
-                    // It may be a replay. If it is a loss, a summary will show that.
-                    Refusal::Ignore(Reason::Expired) => {}
-                    Refusal::Ignore(_) => self.on_refused(key, cx.now),
-                    // Another peer may offer it with the right signature.
-                    Refusal::Reject(_) => self.on_forged(&from, key),
-                }
-                self.outputs.push(Output::Refused { from, topic: Some(beginning.topic), refusal });
-            }
-        }
-    }
-
-    /// Checks an offer like a message, and charges its author for the whole length. Returns whether that is bound.
-    fn admit(
-        &self,
-        offer: &Offer,
-        beginning: &Beginning,
-        cx: &mut Context<'_>,
-    ) -> Result<bool, Refusal> {
-        let &Beginning { topic, header, .. } = beginning;
-        let is_bound = cx.validator.check_author(topic, &offer.author)?;
-        cx.validator.check_age(header, cx.now_ms)?;
-        cx.validator.check_payload(topic, header, &beginning.payload)?;
-        if !is_signature_of(&offer.author, &offer.hash.into(), &offer.signature) {
-            return Err(Refusal::Reject(Reason::WronglySigned));
-        }
-
-        let charge = beginning.charge(Owner { key: offer.author, is_bound }, header.payload_len);
-        if !self.is_charged(offer.key()) && !cx.limiter.take_offered(charge, cx.now_ms) {
-            return Err(Refusal::Ignore(Reason::Allowance));
-        }
-        Ok(is_bound)
-    }
-
-    /// Whether the author of a message was charged for it at its offer.
-    pub(crate) fn is_charged(&self, key: Key) -> bool {
-        self.transfers.contains_key(&key) || self.notes.peek(&key) == Some(&Note::Unfinished)
-    }
-
     /// The topic of an unfinished transfer.
     pub(crate) fn topic_of(&self, key: Key) -> Option<Topic> {
         self.transfers.get(&key).map(|transfer| transfer.beginning.topic)
@@ -182,10 +75,8 @@ impl Exchange {
         match transfer.insert(index, bytes, now) {
             Some(true) => {
                 self.shares.add(transfer.owner, (transfer.began, key), len);
-                if !cx
-                    .limiter
-                    .take_piece(transfer.beginning.charge(transfer.owner, PIECE_BYTES), cx.now_ms)
-                {
+                let charge = transfer.beginning.charge(transfer.owner, PIECE_BYTES);
+                if !cx.limiter.take_piece(charge, cx.now_ms) {
                     self.fail(key, now);
                     return self.on_refused(key, now);
                 }
@@ -254,11 +145,8 @@ impl Exchange {
         }
     }
 
-    fn evict_surplus(&mut self, now: Instant) {
-        // Proofs and state add to the two largest messages that the limit must hold.
-        let limit =
-            self.max_unfinished_bytes.saturating_add(self.max_unfinished_bytes / 16 + (256 << 10));
-        while let Some((_, largest)) = self.shares.surplus(limit) {
+    pub(super) fn evict_surplus(&mut self, now: Instant) {
+        while let Some((_, largest)) = self.shares.surplus(self.max_unfinished_bytes) {
             let idle = self.transfers.iter().filter(|(_, it)| now - it.last_piece_at > IDLE_TIME);
             let key = idle.min_by_key(|(_, it)| it.last_piece_at).map_or(largest, |(key, _)| *key);
             // It leaves by itself in a moment.
@@ -293,9 +181,9 @@ impl Exchange {
         let Some(pieces) = &arrival.stored.pieces else { return self.budget.add(arrival.bytes()) };
 
         let transfer = self.remove_transfer(key);
-        self.budget.add(
-            arrival.bytes().saturating_sub(transfer.as_ref().map_or(0, Transfer::piece_bytes)),
-        );
+        let counted = transfer.as_ref().map_or(0, Transfer::piece_bytes);
+        self.budget.add(arrival.bytes().saturating_sub(counted));
+
         let has_offer = |peer: &PeerId| transfer.as_ref().is_some_and(|it| it.has_peer(peer));
         let neighbours = self.neighbours(arrival.message.topic).chain(further.iter().copied());
         for peer in neighbours.filter(|peer| !has_offer(peer)).collect::<Vec<_>>() {

@@ -2,7 +2,7 @@
 //!
 //! [`Exchange`] has all state and does no I/O: it takes frames and the time, and returns [`Output`]s.
 //!
-//! - `large` receives a large message in verified `pieces` from several peers, and offers each piece on at once.
+//! - `offers` admits a large message. `large` gets its `pieces` from several peers, and offers each on at once.
 //! - `catch_up` compares summaries with neighbours, and requests the messages that this node lacks.
 //! - `serve` answers requests from the log and from unfinished transfers, within a `budget`.
 //!
@@ -14,6 +14,7 @@ mod budget;
 mod catch_up;
 mod frame;
 mod large;
+mod offers;
 mod pieces;
 mod serve;
 #[cfg(test)]
@@ -144,7 +145,7 @@ impl Exchange {
             links: BTreeMap::new(),
             transfers: BTreeMap::new(),
             shares: Shares::new(),
-            max_unfinished_bytes,
+            max_unfinished_bytes: transfer::with_overhead(max_unfinished_bytes),
             catch_up: CatchUp::new(now),
             notes: LruCache::sparse(MAX_NOTES),
             budget: Budget::new(logs.bytes()),

@@ -12,8 +12,9 @@ use crate::{
         tests::{identity, job, key, validator},
     },
 };
-use codec::Encode;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use codec::{Decode, Encode};
+use proptest::prelude::{ProptestConfig, proptest};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use std::sync::Arc;
 
 /// The time that a frame takes.
@@ -31,6 +32,8 @@ enum Conduct {
     AsksAgainAndAgain,
     /// Refuses each request, and offers the same again at once.
     Retracts,
+    /// Sends altered copies before each frame, as far as they can be decoded.
+    Garbles,
     /// Sends nothing at all.
     Gone,
 }
@@ -220,6 +223,17 @@ impl Network {
                 let gone = Frame::Gone { part: Part { key, piece: None }, trace: None };
                 return vec![gone, Frame::List(vec![Listed { key, payload_len: 100 }])];
             }
+            (Conduct::Garbles, _) => {
+                let garble = |_| {
+                    let mut bytes = frame.encode();
+                    // The fields with numbers and lengths come first.
+                    let place = self.rng.random_range(..bytes.len().min(220));
+                    bytes[place] = *[0, 1, 0xff, self.rng.random()].choose(&mut self.rng).unwrap();
+                    Frame::decode(&mut bytes.as_slice()).ok()
+                };
+                let garbled: Vec<Frame> = (0..2).filter_map(garble).collect();
+                return [garbled, vec![frame]].concat();
+            }
             (Conduct::AsksAgainAndAgain, Frame::Request(_)) => return vec![frame; 200],
             _ => {}
         }
@@ -380,4 +394,22 @@ fn unfinished_transfers_stay_within_their_memory() {
     }
     network.run(2);
     assert_eq!(network.nodes[2].read(b"").0, 1, "the other author keeps its transfer");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn fuzzed_frames_keep_no_message_from_honest_nodes(seed: u64) {
+        let conducts = [Conduct::Honest, Conduct::Honest, Conduct::Garbles, Conduct::Honest];
+        let mut network = Network::new(&conducts, 2, &Config::default());
+        network.rng = StdRng::seed_from_u64(seed);
+        for (author, len) in [(0, 70_000), (1, 100), (1, 20)] {
+            network.publish(author, len, 60_000);
+        }
+        network.run(15);
+
+        assert!(network.honest().all(|node| node.read(b"").0 == 3));
+        assert!(network.blamed.iter().all(|number| *number == 2));
+    }
 }

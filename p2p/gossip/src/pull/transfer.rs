@@ -3,7 +3,7 @@
 use super::{
     attempts::Attempts,
     frame::{Frame, MAX_ELEMENTS, Offer},
-    pieces::Beginning,
+    pieces::{Beginning, PIECE_BYTES},
 };
 use crate::{
     PeerId, history::Trace, pubsub_signature::PubsubSignature, shares::Owner, stored::Key,
@@ -75,6 +75,11 @@ pub(super) struct Transfer {
     pieces: BTreeMap<u32, Piece>,
     slots: Vec<Slot>,
     holders: BTreeMap<PeerId, Holder>,
+}
+
+/// The memory that two transfers are charged for so many bytes of payload. Proofs add less than a sixteenth.
+pub(super) fn with_overhead(bytes: usize) -> usize {
+    bytes.saturating_add(bytes / 16 + 2 * (BASE_BYTES + PIECE_BYTES))
 }
 
 fn as_index(piece: usize) -> u32 {
