@@ -1,7 +1,7 @@
 //! The requests that wait for an answer from one peer. The caller passes the time.
 //!
 //! Their bytes are limited by delay, as in LEDBAT (RFC 6817): the limit grows while answers come about as quickly as
-//! ever, and shrinks when they take longer. That keeps queues short on both lines, in QUIC and in TCP, so a small message
+//! the quickest of late, and shrinks when they take longer. That keeps queues short on both lines, in QUIC and in TCP, so a small message
 //! waits behind few pieces. A peer that does not answer keeps its window full, and is asked for nothing else.
 
 use super::{frame::Part, pieces::PIECE_BYTES};
@@ -17,6 +17,9 @@ const MAX_LIMIT: usize = MAX_REQUESTS * PIECE_BYTES;
 /// Time by which an answer may be slower than the quickest one.
 const TARGET_DELAY: Duration = Duration::from_millis(30);
 
+/// Time after which a new period for the quickest answer begins. A path can become slower for good, or by other traffic.
+const PERIOD: Duration = Duration::from_secs(15);
+
 /// Time after which a request is forgotten.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,11 +33,29 @@ struct Request {
     sent: Instant,
 }
 
+/// The time of the quickest answer in this period and the one before.
+struct Quickest {
+    previous: Duration,
+    current: Duration,
+    period_began: Option<Instant>,
+}
+
+impl Quickest {
+    /// Adds the time of an answer, and returns the quickest.
+    fn update(&mut self, time: Duration, now: Instant) -> Duration {
+        if self.period_began.is_none_or(|began| now - began > PERIOD) {
+            *self = Self { previous: self.current, current: time, period_began: Some(now) };
+        }
+        self.current = self.current.min(time);
+        self.current.min(self.previous)
+    }
+}
+
 pub(super) struct Window {
     requests: Vec<Request>,
     bytes: usize,
     limit: usize,
-    quickest: Duration,
+    quickest: Quickest,
     paused_until: Option<Instant>,
     last_answer_at: Option<Instant>,
 }
@@ -45,7 +66,11 @@ impl Window {
             requests: Vec::new(),
             bytes: 0,
             limit: FIRST_LIMIT,
-            quickest: Duration::MAX,
+            quickest: Quickest {
+                previous: Duration::MAX,
+                current: Duration::MAX,
+                period_began: None,
+            },
             paused_until: None,
             last_answer_at: None,
         }
@@ -83,9 +108,8 @@ impl Window {
         let Request { bytes, sent, .. } = self.take(part)?;
         let time = now - sent;
         self.last_answer_at = Some(now);
-        self.quickest = self.quickest.min(time);
 
-        if time > self.quickest + TARGET_DELAY {
+        if time > self.quickest.update(time, now) + TARGET_DELAY {
             self.limit = self.limit.saturating_sub(bytes / 2).max(PIECE_BYTES);
         } else if is_limiting {
             self.limit = (self.limit + bytes).min(MAX_LIMIT);
@@ -134,6 +158,19 @@ mod tests {
             window.on_answer(part(piece), now + Duration::from_millis(millis)).unwrap();
         }
         count
+    }
+
+    #[test]
+    fn quickest_answer_counts_for_two_periods() {
+        let mut quickest = Window::new().quickest;
+        let start = Instant::now();
+        let answers = [(0, 100), (10, 200), (20, 200), (30, 300), (40, 300)];
+        let times = answers.map(|(secs, millis)| {
+            quickest
+                .update(Duration::from_millis(millis), start + Duration::from_secs(secs))
+                .as_millis()
+        });
+        assert_eq!(times, [100, 100, 100, 100, 200]);
     }
 
     #[test]
