@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures video over long, lossy and slow lines, with real nodes beside nginx. Prints one JSON object for each result.
+# Measures video and gossip over long, lossy and slow lines, with real nodes beside nginx. Prints one JSON object for each result.
 #
 #   scripts/lines.sh [CASE ...] [--runs N] [--parallel N] [--quick] [--check] [--keep FOLDER]
 #

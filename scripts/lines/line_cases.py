@@ -7,6 +7,7 @@ import fetching
 import first_node
 import founding
 import last_mile
+import messages
 import one_link
 import sending
 import uploads
@@ -15,6 +16,7 @@ from fetching import LOSSY
 from network import Line
 from operating import cases as operating
 from results import Case
+from servers import QUIC, TCP
 from versus import cases as versus
 
 TABLE = [Line(50, rtt, loss) for rtt in (20, 100, 250) for loss in (0, 0.1, 1, 2)]
@@ -63,6 +65,9 @@ SCENARIOS: dict[str, Case] = {
     "link.crowd.limit": partial(one_link.crowd, True),
     "link.crowd.line": partial(one_link.crowd, False),
     "link.shared_name": one_link.shared_name,
+    "gossip.quic": partial(messages.slow_lines, QUIC),
+    "gossip.tcp": partial(messages.slow_lines, TCP),
+    "gossip.released": messages.released_chain,
     "founding": founding.founding,
     "first_node.alone": first_node.alone,
     "first_node.firewall": first_node.firewall,

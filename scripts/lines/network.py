@@ -29,6 +29,12 @@ ONE_TO_ONE_NAT = """table ip {port} {{
     chain inbound {{ type filter hook postrouting priority raw; oif {port} ip daddr set {private}; }}
 }}"""
 
+# Rules of a home router: it translates a host's connections, and lets no other in.
+HOME_NAT = """table ip {port} {{
+    chain outbound {{ type nat hook postrouting priority srcnat; iif {port} masquerade; }}
+    chain inbound {{ type filter hook forward priority filter; oif {port} ct state new drop; }}
+}}"""
+
 libc = ctypes.CDLL(None, use_errno=True)
 T = TypeVar("T")
 
@@ -215,6 +221,17 @@ class Lab:
             side.ip(f"link set {device} txqueuelen 10000 up")
         host.ip(f"route add 11.0.0.0/8 via {host.gateway} congctl {tcp}")
         return host
+
+    def home_host(self, line: Line) -> Host:
+        """Adds a host behind a NAT that maps no ports."""
+        host = self.host(line)
+        self.router.run("nft", HOME_NAT.format(port=f"port{self.count}"))
+        return host
+
+    def separate(self, one: Host, other: Host) -> None:
+        """Drops all packets between two hosts."""
+        one.ip(f"route add blackhole {other.address}")
+        other.ip(f"route add blackhole {one.address}")
 
     def cloud_host(self) -> Host:
         """Adds a host behind a 1:1 NAT. Its interface has only a private address, which no other host reaches."""

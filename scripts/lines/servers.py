@@ -15,6 +15,9 @@ from network import MIB, Failed, Host, Lab, Line, until
 HTTP_PORT = 9080
 HTTPS_PORT = 443
 NGINX_PORT = 8080
+# The ends of the overlay's addresses.
+QUIC = "udp/9000/quic-v1"
+TCP = "tcp/9000"
 opener = build_opener(ProxyHandler({}))
 
 
@@ -52,11 +55,17 @@ class Node:
     """A node with default settings unless said. It joins the chain and the overlay of `join`."""
 
     def __init__(
-        self, host: Host, options: str, join: "Node | None" = None, settings: str = "", program: str = ""
+        self,
+        host: Host,
+        options: str,
+        join: "Node | None" = None,
+        settings: str = "",
+        program: str = "",
+        transport: str = QUIC,
     ) -> None:
         self.host = host
         self.program = program or os.environ["NSN_NODE"]
-        overlay = f"/ip4/{host.address}/udp/9000/quic-v1"
+        overlay = f"/ip4/{host.address}/{transport}"
         chain = f"/ip4/{host.address}/tcp/30333"
         (host.folder / "nsn.toml").write_text(settings)
 
