@@ -10,7 +10,7 @@
 //! messages come, so back-dating does not multiply what an author can send.
 
 use super::{Config, Topic};
-use crate::{OverlayKey, message_log::Arrival, validate::millis};
+use crate::{OverlayKey, envelope::millis};
 use lru::LruCache;
 use nsn_base::token_bucket::{TokenBucket, TokenRate};
 use std::{
@@ -133,17 +133,6 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
-    pub(crate) fn of(arrival: &Arrival) -> Self {
-        let message = &arrival.message;
-        Self {
-            author: message.author_key,
-            is_bound: arrival.is_bound,
-            topic: message.topic,
-            created_ms: message.created_ms,
-            bytes: message.payload.len(),
-        }
-    }
-
     fn tokens(self) -> u32 {
         u32::try_from(self.bytes).unwrap_or(u32::MAX)
     }

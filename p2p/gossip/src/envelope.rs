@@ -11,6 +11,7 @@
 use crate::{OverlayKey, Protocols};
 use codec::{Compact, Decode, Encode};
 use libp2p::identity::{Keypair, SigningError, ed25519};
+use std::time::Duration;
 use thiserror::Error;
 
 /// Length of an ed25519 signature in bytes.
@@ -19,6 +20,9 @@ pub(crate) const SIGNATURE: usize = 64;
 /// Maximum bytes that an envelope adds to its payload: version, creation time, lifetime, compact
 /// length of the payload (up to 5 bytes below 4 GiB) and signature.
 pub(super) const OVERHEAD: usize = 1 + 8 + 4 + 5 + SIGNATURE;
+
+/// Longest payload of a small message, in bytes. Between nodes, a longer one travels in pieces.
+pub(crate) const MAX_SMALL_PAYLOAD: usize = 64 << 10;
 
 /// Prefix of the signed message (domain separation), so that the signature is valid for nothing
 /// else.
@@ -105,6 +109,11 @@ fn signing_message(hash: &blake3::Hash) -> Vec<u8> {
 pub(crate) fn is_signature_of(author: &OverlayKey, hash: &blake3::Hash, signature: &[u8]) -> bool {
     ed25519::PublicKey::try_from_bytes(author)
         .is_ok_and(|key| key.verify(&signing_message(hash), signature))
+}
+
+/// Converts a duration to an envelope's milliseconds.
+pub(super) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// The fields of an envelope before its payload.

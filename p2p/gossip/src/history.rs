@@ -5,8 +5,8 @@
 
 use crate::{
     Config, Message, Topic,
-    stored::{Head, Key},
-    validate::millis,
+    envelope::millis,
+    message_key::{Head, Key},
 };
 use codec::{Decode, Encode};
 use std::collections::{BTreeMap, HashMap};

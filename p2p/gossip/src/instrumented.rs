@@ -11,8 +11,9 @@ mod handler;
 
 use super::{
     Channel, GossipMetrics, Topic,
+    inner::{Inner, InnerEvent, InnerHandler},
     large_messages::LargeMessages,
-    params::{Inner, id_of},
+    params::id_of,
     pubsub_signature::PubsubSignature,
     score::THRESHOLDS,
     topic::ByTopic,
@@ -38,10 +39,6 @@ use std::{
     task::{Context, Poll},
     time::{Duration, Instant},
 };
-
-type InnerHandler = <Inner as NetworkBehaviour>::ConnectionHandler;
-pub(crate) type InnerEvent = <InnerHandler as ConnectionHandler>::ToBehaviour;
-pub(crate) type InboundProtocol = <InnerHandler as ConnectionHandler>::InboundProtocol;
 
 /// An application score so high that gossipsub keeps no record of a peer that disconnects.
 const FORGET_SCORE: f64 = 1e30;

@@ -6,9 +6,9 @@
 
 use crate::{
     PeerId,
-    instrumented::{InboundProtocol, InnerEvent},
+    envelope::MAX_SMALL_PAYLOAD,
+    inner::{InboundProtocol, InnerEvent},
     pubsub_signature::{PubsubSignature, push_field},
-    stored::MAX_SMALL_PAYLOAD,
 };
 use asynchronous_codec::{BytesMut, Decoder};
 use futures::{FutureExt, future::Either, io::Cursor};

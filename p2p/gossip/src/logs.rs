@@ -6,8 +6,8 @@ use crate::{
     Channel, Config, GossipMetrics, Message, PeerId, Topic,
     clock::unix_ms,
     history::History,
-    message_log::{Arrival, Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start},
-    stored::{Head, Key, Stored},
+    message_key::{Head, Key},
+    message_log::{Arrival, Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start, Stored},
     topic::ByTopic,
 };
 use nsn_base::sync::lock;
@@ -318,6 +318,33 @@ mod tests {
             let delivery = subscription.peek().await.unwrap();
             subscription.consume(&delivery);
             assert_eq!(delivery.progress.has_gap, has_gap);
+        }
+    }
+
+    #[test]
+    fn reader_that_asks_every_three_seconds_gets_all_beside_an_author_at_its_full_rate() {
+        // The messages a second of a bound author, and their size at its full rate of bytes.
+        for (per_second, size) in [(320, 10), (320, 6553), (2, 1 << 20)] {
+            let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
+            let writer = LogWriter(logs.clone());
+            let filter = Filter { prefix: b"chat/".to_vec(), has_own: false };
+            let limits = PageLimits { messages: 256, bytes: 1 << 18, message_bytes: 1 << 22 };
+            let mut start = Start::Oldest;
+            let mut now = Instant::now();
+
+            for _ in 0..20 {
+                for _ in 0..3 {
+                    now += Duration::from_secs(1);
+                    writer.append(arrival(rand::random(), b"chat/hello".to_vec()), now);
+                    (0..per_second)
+                        .for_each(|_| writer.append(arrival(rand::random(), vec![0; size]), now));
+                    writer.on_tick(Topic::Tasks, now);
+                }
+                let page = logs.page(Topic::Tasks, start, filter.clone(), limits);
+                assert_eq!((page.deliveries.len(), page.progress.has_gap), (3, false));
+                start = Start::After(page.progress.position);
+            }
+            assert!(writer.bytes() <= 2 * CONTROL_BYTES);
         }
     }
 

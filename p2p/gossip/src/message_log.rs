@@ -10,14 +10,18 @@ pub(crate) mod tests;
 
 use crate::{
     Message, PeerId,
+    author_rates::Charge,
+    message_key::{Head, Key},
+    pieces::Pieces,
     shares::{Owner, Shares},
-    stored::{Head, Key, Stored},
 };
+use libp2p::bytes::Bytes;
 use losses::Losses;
 use std::{
     collections::{BTreeMap, HashMap},
     fmt,
     str::FromStr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use thiserror::Error;
@@ -145,6 +149,18 @@ pub(crate) struct Limits {
     pub(crate) age: Duration,
 }
 
+/// What a peer needs to verify a message.
+#[derive(Clone, Debug)]
+pub(crate) struct Stored {
+    pub(crate) key: Key,
+    /// Milliseconds since the Unix epoch.
+    pub(crate) expires_ms: u64,
+    /// The signed envelope. The payload that readers get is a part of it.
+    pub(crate) data: Bytes,
+    /// `None` for a small message.
+    pub(crate) pieces: Option<Arc<Pieces>>,
+}
+
 /// A message that has passed all checks.
 #[derive(Debug)]
 pub(crate) struct Arrival {
@@ -160,6 +176,18 @@ pub(crate) struct Arrival {
 impl Arrival {
     fn owner(&self) -> Owner {
         Owner { key: self.message.author_key, is_bound: self.is_bound }
+    }
+
+    /// What it counts towards its author's rate.
+    pub(crate) fn charge(&self) -> Charge {
+        let &Message { author_key: author, topic, created_ms, .. } = &self.message;
+        Charge {
+            author,
+            is_bound: self.is_bound,
+            topic,
+            created_ms,
+            bytes: self.message.payload.len(),
+        }
     }
 
     /// The memory that it takes in a log, in bytes.

@@ -1,7 +1,9 @@
 //! Parameters of the two gossipsub behaviours, including peer scoring.
 
 use super::{
-    Channel, Config, GossipMetrics, Topic, envelope, instrumented,
+    Channel, Config, GossipMetrics, Topic, envelope,
+    inner::Inner,
+    instrumented,
     score::{THRESHOLDS, TOPIC_CAP},
 };
 use crate::{Identity, PeerId, Protocols, RunError};
@@ -10,9 +12,6 @@ use libp2p::gossipsub::{
     TopicScoreParams, ValidationMode, WhitelistSubscriptionFilter, score_parameter_decay,
 };
 use std::time::Duration;
-
-/// gossipsub with a filter that accepts only known topics.
-pub type Inner = gossipsub::Behaviour<gossipsub::IdentityTransform, WhitelistSubscriptionFilter>;
 
 /// Length of a message id in bytes. An IHAVE lists ids, and a receiver closes the stream if the
 /// control data exceeds its limit, so shorter ids allow more messages per heartbeat.

@@ -10,6 +10,7 @@ use super::{
     Topic,
     author_rates::AuthorRateLimiter,
     creation_times::CreationTimes,
+    envelope::MAX_SMALL_PAYLOAD,
     fault_ledger::{FaultLedger, guilt_of},
     forward_queue::{ForwardQueue, PendingForward},
     health::TopicHealth,
@@ -21,15 +22,14 @@ use super::{
     params,
     pull::{Exchange, PullBehaviour},
     ring::{DirectPeers, Position, Role},
-    stored::MAX_SMALL_PAYLOAD,
     topic::ByTopic,
     unwanted_messages::UnwantedRate,
-    validate::{MessageValidator, Reason, millis},
+    validate::{MessageValidator, Reason},
     validation_queue::{ValidationQueue, ValidationWorker, validation_queue},
 };
 use crate::{
     AddressPolicy, Identity, OverlayKey, PeerId, Protocols, Reputation, address::SourcePrefix,
-    identity::key_of, metrics_builder::gauge,
+    envelope::millis, identity::key_of, metrics_builder::gauge,
 };
 use libp2p::gossipsub::{Event, MessageAcceptance};
 use lru::LruCache;

@@ -13,18 +13,15 @@
 use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic};
 use crate::{
     OverlayKey, PeerId, Protocols, Reputation,
-    envelope::{Header, hash_prefix, is_signature_of},
+    envelope::{Header, MAX_SMALL_PAYLOAD, hash_prefix, is_signature_of, millis},
     identity::key_of,
-    message_log::Arrival,
+    message_key::Key,
+    message_log::{Arrival, Stored},
+    pieces::Pieces,
     pubsub_signature::PubsubSignature,
-    pull::Pieces,
-    stored::{Key, MAX_SMALL_PAYLOAD, Stored},
 };
 use libp2p::{bytes::Bytes, gossipsub::MessageId};
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 /// The way by which a message has come.
 #[derive(Clone, Debug)]
@@ -277,11 +274,6 @@ impl MessageValidator {
         let is_bound = self.reputation.standing(&author).is_some();
         Arrival { message, stored, is_bound, is_own: author == self.own_key, is_hidden: false }
     }
-}
-
-/// Converts a duration to an envelope's milliseconds.
-pub(super) fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! of its CPU time. So its decoder is wrapped: of a frame whose bytes have passed before, it does not see the
 //! signature, which is put back afterwards. Any other frame is decoded as it is.
 
-use crate::{instrumented::InnerEvent, pubsub_signature::SIGNED_FIELDS};
+use crate::{inner::InnerEvent, pubsub_signature::SIGNED_FIELDS};
 use asynchronous_codec::{BytesMut, Decoder};
 use nsn_base::sync::lock;
 use std::sync::{Arc, Mutex};

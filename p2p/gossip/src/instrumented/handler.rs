@@ -1,7 +1,9 @@
 //! The wrapper's handler of one connection.
 
-use super::{InboundProtocol, InnerEvent, InnerHandler};
-use crate::verify_once::{VerifiedFrames, VerifyOnce};
+use crate::{
+    inner::{InboundProtocol, InnerEvent, InnerHandler},
+    verify_once::{VerifiedFrames, VerifyOnce},
+};
 use asynchronous_codec::FramedRead;
 use futures::{StreamExt, future::Either, stream::BoxStream};
 use libp2p::swarm::{

@@ -1,6 +1,6 @@
 //! What a log remembers of its losses, so that only the readers that they concern get a gap.
 
-use crate::stored::Head;
+use crate::message_key::Head;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},

@@ -18,7 +18,7 @@ const ROOMY: Limits = Limits { readable: u64::MAX, bytes: 20 * ENTRY_BYTES, ..LI
 pub(crate) fn arrival(number: u64, payload: Vec<u8>) -> Arrival {
     let author_key = [payload[0]; 32];
     let author = peer_id_of(&author_key).unwrap();
-    let payload = libp2p::bytes::Bytes::from(payload);
+    let payload = Bytes::from(payload);
     let key = Key::new(&author_key, &blake3::hash(&number.to_le_bytes()));
     let stored = Stored { key, expires_ms: number, data: payload.clone(), pieces: None };
     let message = Message { topic: Topic::Tasks, author, author_key, created_ms: number, payload };

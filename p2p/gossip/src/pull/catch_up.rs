@@ -10,14 +10,15 @@ use super::{
     Context, Exchange, Output,
     attempts::Attempts,
     frame::{Frame, MAX_ELEMENTS, Part},
-    pieces::PIECE_BYTES,
     window::MAX_REQUESTS,
 };
 use crate::{
     EnvelopeRef, OverlayKey, PeerId, Topic,
+    envelope::MAX_SMALL_PAYLOAD,
     history::{Listed, Summary, Trace, WINDOW_MS},
     identity::peer_id_of,
-    stored::{Head, Key, MAX_SMALL_PAYLOAD},
+    message_key::{Head, Key},
+    pieces::PIECE_BYTES,
     validate::{Origin, Reason, Refusal, ValidationJob},
 };
 use codec::Encode;

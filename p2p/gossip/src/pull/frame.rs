@@ -7,10 +7,10 @@
 
 use crate::{
     OverlayKey, Topic,
-    envelope::SIGNATURE,
+    envelope::MAX_SMALL_PAYLOAD,
     history::{Listed, Summary, Trace},
-    pubsub_signature::PubsubSignature,
-    stored::{Key, MAX_SMALL_PAYLOAD},
+    message_key::Key,
+    pieces::Offer,
 };
 use codec::{Decode, DecodeAll, Encode};
 use futures::{AsyncRead, AsyncReadExt};
@@ -29,26 +29,6 @@ pub(crate) struct Part {
     pub(crate) key: Key,
     /// `None` asks for a small message, or for the offer of a large one.
     pub(crate) piece: Option<u32>,
-}
-
-/// The proof that a large message exists.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Offer {
-    pub(crate) author: OverlayKey,
-    /// The hash that the author has signed, and the number of bytes that it covers.
-    pub(crate) hash: [u8; 32],
-    pub(crate) len: u32,
-    pub(crate) signature: [u8; SIGNATURE],
-    /// Nothing proves it before the message is complete.
-    pub(crate) pubsub: Option<PubsubSignature>,
-    /// The first KiB of the hashed bytes, with its proof.
-    pub(crate) beginning: Bytes,
-}
-
-impl Offer {
-    pub(crate) fn key(&self) -> Key {
-        Key::new(&self.author, &self.hash.into())
-    }
 }
 
 /// A message of the protocol.

@@ -3,14 +3,14 @@
 use super::{
     Context, Exchange, Note, Output,
     frame::{Frame, Part},
-    pieces::PIECE_BYTES,
     transfer::Transfer,
 };
 use crate::{
     PeerId, Topic,
     identity::peer_id_of,
+    message_key::Key,
     message_log::Arrival,
-    stored::Key,
+    pieces::PIECE_BYTES,
     validate::{Origin, Reason, Refusal, ValidationJob},
 };
 use libp2p::bytes::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! [`Exchange`] has all state and does no I/O: it takes frames and the time, and returns [`Output`]s.
 //!
-//! - `offers` admits a large message. `large` gets its `pieces` from several peers, and offers each on at once.
+//! - `offers` admits a large message. `large` gets its pieces from several peers, and offers each on at once.
 //! - `catch_up` compares summaries with neighbours, and requests the messages that this node lacks.
 //! - `serve` answers requests from the log and from unfinished transfers, within a `budget`.
 //!
@@ -15,7 +15,6 @@ mod catch_up;
 mod frame;
 mod large;
 mod offers;
-mod pieces;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -25,15 +24,14 @@ mod window;
 pub(crate) use behaviour::Report;
 pub use behaviour::{PullBehaviour, PullEvent};
 pub(crate) use frame::Frame;
-pub(crate) use pieces::Pieces;
 
 use crate::{
     LogWriter, PeerId, Topic,
     address::SourcePrefix,
     author_rates::AuthorRateLimiter,
     mesh_admission::Topics,
+    message_key::{Head, Key},
     shares::Shares,
-    stored::{Head, Key},
     validate::{MessageValidator, Refusal, ValidationJob},
 };
 use budget::Budget;

@@ -2,15 +2,15 @@
 
 use super::{
     Context, Exchange, Note, Output,
-    frame::{Frame, Offer, Part},
-    pieces::Beginning,
+    frame::{Frame, Part},
     transfer::Transfer,
 };
 use crate::{
     PeerId,
     envelope::is_signature_of,
+    message_key::Key,
+    pieces::{Beginning, Offer},
     shares::Owner,
-    stored::Key,
     validate::{Reason, Refusal},
 };
 

@@ -4,9 +4,8 @@ use super::{
     Context, Exchange, Link, Output,
     budget::Client,
     frame::{Frame, Part},
-    pieces::PIECE_BYTES,
 };
-use crate::{Message, PeerId, stored::Stored};
+use crate::{Message, PeerId, message_log::Stored, pieces::PIECE_BYTES};
 
 /// Bytes that an offer is charged, about its length.
 const OFFER_BYTES: usize = 2048;

@@ -1,11 +1,11 @@
 //! Networks of exchanges in virtual time, some of whose nodes lie. A liar is an honest node whose frames are changed.
 
-use super::{frame::Offer, pieces::PIECE_BYTES, *};
+use super::*;
 use crate::{
     Config, Envelope, EnvelopeRef, Filter, GossipMetrics, Logs, PageLimits, Protocols, Standing,
     Start,
-    author_rates::Charge,
     history::Listed,
+    pieces::{Offer, PIECE_BYTES},
     simulated_chain::{GENESIS, StaticReputation},
     validate::{
         Origin,
@@ -124,7 +124,7 @@ impl Network {
         match node.validator.validate(job, self.now_ms) {
             Ok(arrival) if !node.writer.history().contains(arrival.stored.key) => {
                 if matches!(job.origin, Origin::CatchUp(_)) {
-                    assert!(node.limiter.take_pulled(Charge::of(&arrival), self.now_ms));
+                    assert!(node.limiter.take_pulled(arrival.charge(), self.now_ms));
                     node.exchange.compare_with_all();
                 }
                 node.exchange.on_accepted(&arrival, &[]);

@@ -2,11 +2,16 @@
 
 use super::{
     attempts::Attempts,
-    frame::{Frame, MAX_ELEMENTS, Offer},
-    pieces::{Beginning, PIECE_BYTES},
+    frame::{Frame, MAX_ELEMENTS},
 };
 use crate::{
-    PeerId, history::Trace, pubsub_signature::PubsubSignature, shares::Owner, stored::Key,
+    PeerId,
+    author_rates::Charge,
+    history::Trace,
+    message_key::{Head, Key},
+    pieces::{Beginning, Offer, PIECE_BYTES},
+    pubsub_signature::PubsubSignature,
+    shares::Owner,
 };
 use fixedbitset::FixedBitSet;
 use libp2p::bytes::Bytes;
@@ -80,6 +85,22 @@ pub(super) struct Transfer {
 /// The memory that two transfers are charged for so many bytes of payload. Proofs add less than a sixteenth.
 pub(super) fn with_overhead(bytes: usize) -> usize {
     bytes.saturating_add(bytes / 16 + 2 * (BASE_BYTES + PIECE_BYTES))
+}
+
+impl Beginning {
+    pub(super) fn trace(&self) -> Trace {
+        Trace {
+            topic: self.topic,
+            created_ms: self.header.created_ms,
+            head: Head::of(&self.payload),
+        }
+    }
+
+    /// The charge for so many bytes of the message.
+    pub(super) fn charge(&self, owner: Owner, bytes: usize) -> Charge {
+        let Owner { key: author, is_bound } = owner;
+        Charge { author, is_bound, topic: self.topic, created_ms: self.header.created_ms, bytes }
+    }
 }
 
 fn as_index(piece: usize) -> u32 {

@@ -4,7 +4,8 @@
 //! the quickest of late, and shrinks when they take longer. That keeps queues short on both lines, in QUIC and in TCP, so a small message
 //! waits behind few pieces. A peer that does not answer keeps its window full, and is asked for nothing else.
 
-use super::{frame::Part, pieces::PIECE_BYTES};
+use super::frame::Part;
+use crate::pieces::PIECE_BYTES;
 use std::time::{Duration, Instant};
 
 /// Maximum number of requests. A peer's queue holds twice as many answers.
@@ -143,7 +144,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stored::Key;
+    use crate::message_key::Key;
 
     /// Fills the window and answers all requests after `millis`. Returns their number.
     fn round(window: &mut Window, millis: u64) -> u32 {

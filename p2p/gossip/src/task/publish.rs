@@ -3,12 +3,11 @@
 use super::{Behaviours, Gossip};
 use crate::{
     Envelope, EnvelopeRef, Message, OverlayKey, Publication, PublishError, Reputation, Topic,
+    envelope::{MAX_SMALL_PAYLOAD, millis},
     health::Incident,
     message_log::Arrival,
     outbox::{Departure, Rights},
     pubsub_signature::PubsubSignature,
-    stored::MAX_SMALL_PAYLOAD,
-    validate::millis,
 };
 use libp2p::{bytes::Bytes, gossipsub};
 use std::time::Instant;

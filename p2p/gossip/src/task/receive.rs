@@ -3,7 +3,6 @@
 use super::{Behaviours, Gossip};
 use crate::{
     Channel, PeerId, Topic,
-    author_rates::Charge,
     forward_queue::PendingForward,
     message_log::Arrival,
     params::as_f64,
@@ -113,7 +112,7 @@ impl Gossip {
             is_bridged = matches!(job.origin, Origin::Pieces(_))
                 && arrival.stored.expires_ms >= now_ms
                 && self.has_released_peers(job.topic)
-                && self.limiter.take_on_arrival(Charge::of(&arrival), now);
+                && self.limiter.take_on_arrival(arrival.charge(), now);
             if is_bridged {
                 self.send_to_released(&arrival, Vec::new(), behaviours, now);
             }
@@ -156,7 +155,7 @@ impl Gossip {
         now: Instant,
         now_ms: u64,
     ) -> Result<(), Refusal> {
-        let charge = Charge::of(arrival);
+        let charge = arrival.charge();
         let was_offered = self.exchange.is_charged(arrival.stored.key);
         let is_allowed = match origin {
             Origin::Pieces(_) => true,

@@ -1,12 +1,7 @@
-//! A message as a node keeps it for its peers, and the key by which nodes name it.
+//! The key by which nodes name a message, and the head that is remembered of a lost one.
 
-use crate::{OverlayKey, pull::Pieces};
+use crate::OverlayKey;
 use codec::{Decode, Encode};
-use libp2p::bytes::Bytes;
-use std::sync::Arc;
-
-/// Longest payload of a small message, in bytes. Between nodes, a longer one travels in pieces.
-pub(crate) const MAX_SMALL_PAYLOAD: usize = 64 << 10;
 
 /// Number of bytes of a payload that are remembered after the message has gone.
 const HEAD_BYTES: usize = 32;
@@ -27,18 +22,6 @@ impl Key {
             .fill(&mut key);
         Self(key)
     }
-}
-
-/// What a peer needs to verify a message.
-#[derive(Clone, Debug)]
-pub(crate) struct Stored {
-    pub(crate) key: Key,
-    /// Milliseconds since the Unix epoch.
-    pub(crate) expires_ms: u64,
-    /// The signed envelope. The payload that readers get is a part of it.
-    pub(crate) data: Bytes,
-    /// `None` for a small message.
-    pub(crate) pieces: Option<Arc<Pieces>>,
 }
 
 /// The beginning of a lost payload, which tells the readers that it concerns.

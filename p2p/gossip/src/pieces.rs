@@ -3,15 +3,11 @@
 //! An author signs a BLAKE3 hash, which is the root of a tree. So each piece can be proved against that signature, also
 //! for authors that know nothing of pieces. The proofs have the format of `bao-tree`.
 
-use super::frame::Offer;
 use crate::{
     EnvelopeError, OverlayKey, Protocols, Topic,
-    author_rates::Charge,
-    envelope::{Header, SIGNATURE, hash_prefix},
-    history::Trace,
+    envelope::{Header, MAX_SMALL_PAYLOAD, SIGNATURE, hash_prefix},
+    message_key::Key,
     pubsub_signature::PubsubSignature,
-    shares::Owner,
-    stored::{Head, MAX_SMALL_PAYLOAD},
 };
 use bao_tree::{
     BaoTree, BlockSize, ChunkNum, ChunkRanges,
@@ -21,6 +17,7 @@ use bao_tree::{
         sync::{DecodeResponseIter, ReadAt, encode_ranges_validated, outboard},
     },
 };
+use codec::{Decode, Encode};
 use libp2p::bytes::Bytes;
 use std::{
     fmt,
@@ -29,7 +26,7 @@ use std::{
 
 /// A piece has 16 of BLAKE3's chunks, of 1 KiB each.
 const PIECE: BlockSize = BlockSize::from_chunk_log(4);
-pub(super) const PIECE_BYTES: usize = PIECE.bytes();
+pub(crate) const PIECE_BYTES: usize = PIECE.bytes();
 
 fn chunks_of(piece: u32) -> ChunkRanges {
     let start = |piece: u64| ChunkNum(piece << PIECE.chunk_log());
@@ -91,7 +88,7 @@ impl Pieces {
     }
 
     /// A piece with its proof.
-    pub(super) fn get(&self, index: u32) -> Option<Bytes> {
+    pub(crate) fn get(&self, index: u32) -> Option<Bytes> {
         if index as usize >= self.offer.pieces() {
             return None;
         }
@@ -108,33 +105,35 @@ fn prove(hashed: &Hashed, tree: &PreOrderMemOutboard, chunks: &ChunkRanges) -> O
 
 /// What an offer proves of its message, except for the signature.
 #[derive(Clone, Debug)]
-pub(super) struct Beginning {
-    pub(super) topic: Topic,
-    pub(super) header: Header,
+pub(crate) struct Beginning {
+    pub(crate) topic: Topic,
+    pub(crate) header: Header,
     /// The first bytes of the payload.
-    pub(super) payload: Bytes,
+    pub(crate) payload: Bytes,
     /// Number of hashed bytes before the envelope.
-    pub(super) prefix_len: usize,
+    pub(crate) prefix_len: usize,
 }
 
-impl Beginning {
-    pub(super) fn trace(&self) -> Trace {
-        Trace {
-            topic: self.topic,
-            created_ms: self.header.created_ms,
-            head: Head::of(&self.payload),
-        }
-    }
-
-    /// The charge for so many bytes of the message.
-    pub(super) fn charge(&self, owner: Owner, bytes: usize) -> Charge {
-        let Owner { key: author, is_bound } = owner;
-        Charge { author, is_bound, topic: self.topic, created_ms: self.header.created_ms, bytes }
-    }
+/// The proof that a large message exists.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Offer {
+    pub(crate) author: OverlayKey,
+    /// The hash that the author has signed, and the number of bytes that it covers.
+    pub(crate) hash: [u8; 32],
+    pub(crate) len: u32,
+    pub(crate) signature: [u8; SIGNATURE],
+    /// Nothing proves it before the message is complete.
+    pub(crate) pubsub: Option<PubsubSignature>,
+    /// The first KiB of the hashed bytes, with its proof.
+    pub(crate) beginning: Bytes,
 }
 
 impl Offer {
-    pub(super) fn pieces(&self) -> usize {
+    pub(crate) fn key(&self) -> Key {
+        Key::new(&self.author, &self.hash.into())
+    }
+
+    pub(crate) fn pieces(&self) -> usize {
         (self.len as usize).div_ceil(PIECE_BYTES)
     }
 
@@ -149,12 +148,12 @@ impl Offer {
     }
 
     /// The data of a piece, if it belongs to this message.
-    pub(super) fn verify_piece(&self, index: u32, encoded: &Bytes) -> Option<Bytes> {
+    pub(crate) fn verify_piece(&self, index: u32, encoded: &Bytes) -> Option<Bytes> {
         self.verify(&chunks_of(index), encoded)
     }
 
     /// Reads the beginning of the message. It also proves the length, which the envelope states.
-    pub(super) fn open(&self, chain: &Protocols) -> Result<Beginning, EnvelopeError> {
+    pub(crate) fn open(&self, chain: &Protocols) -> Result<Beginning, EnvelopeError> {
         let is_large = self.len as usize > MAX_SMALL_PAYLOAD;
         let chunk = is_large.then(|| self.verify(&first_chunk(), &self.beginning)).flatten();
         let chunk = chunk.ok_or(EnvelopeError::Malformed)?;
