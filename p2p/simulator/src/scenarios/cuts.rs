@@ -240,12 +240,6 @@ async fn measure(setup: Setup, options: &Options) -> Outcomes {
             "deliveries with a gap",
             None,
         ),
-        lower_is_better(
-            "sim.cuts.last",
-            (CALM + ended.elapsed()).as_secs_f64(),
-            "s after the last split",
-            None,
-        ),
     ];
     if !options.short {
         let is_silent = !network.has_gap_after_long_cut().await;
