@@ -1,4 +1,4 @@
-//! Builds the handles and the driver from the configuration, without I/O.
+//! Builds the handles and the driver from the configuration.
 
 use crate::{
     BuildError, Config, Deps, Driver, Overlay, PeersHandle, dht,
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 /// Builds the handles and the driver. Nothing runs before [`Driver::run`]; commands are queued
 /// until then.
 pub fn build(config: Config, deps: Deps) -> Result<(Overlay, Driver), BuildError> {
-    let logs = gossip::Logs::new(&config.gossip, &deps.metrics.gossip);
+    let logs = gossip::Logs::new(&config.gossip, &deps.metrics.gossip, config.dir.as_deref());
     build_with_logs(config, deps, logs)
 }
 

@@ -73,7 +73,7 @@ impl Driver {
     /// runtime. Returns an error at once if a configured address cannot be listened on, or
     /// when one of its tasks panics.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
-        let Self { config, deps, mut inputs, channels, banned, tasks } = self;
+        let Self { config, deps, mut inputs, mut channels, banned, tasks } = self;
         // Dropped last, after everything that could still set the gauges.
         let _gauge_reset = GaugeResetGuard(deps.metrics.clone());
         let close_timeout = config.close_timeout;
@@ -94,6 +94,7 @@ impl Driver {
         let _ = banned.set(gate.banned_peers());
         let directory = match &config.dir {
             Some(folder) => {
+                tasks.spawn(channels.logs.start_journal(folder.clone()));
                 Some(dht::open_persisted_state(folder, &config.dht, &deps.metrics.dht).await)
             }
             None => None,

@@ -1,14 +1,9 @@
 //! `nsn-node gossip`: publishes and follows the messages of a topic.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    num::{NonZeroU64, NonZeroUsize},
-    time::Duration,
-};
+use std::{num::NonZeroU64, time::Duration};
 
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
-use lru::LruCache;
 use nsn_base::input::{HexError, parse_hex};
 use nsn_p2p::gossip::Topic;
 use serde::{Deserialize, Serialize};
@@ -28,9 +23,6 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after an empty page, and after a failed request.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Number of printed messages that are recognised when they come again: those of a full log.
-const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(1 << 17).unwrap();
 
 /// Subcommands of `nsn-node gossip`.
 #[derive(Debug, Subcommand)]
@@ -135,26 +127,6 @@ impl Losses {
     }
 }
 
-/// The messages that were printed last. A node that has restarted delivers the recent ones again.
-struct Printed {
-    hasher: RandomState,
-    hashes: LruCache<u64, ()>,
-}
-
-impl Printed {
-    fn new() -> Self {
-        Self { hasher: RandomState::new(), hashes: LruCache::sparse(MAX_REMEMBERED) }
-    }
-
-    /// Removes the known messages from a page, and remembers the others.
-    fn remove_from(&mut self, page: &mut Page) {
-        page.messages.retain(|Message { author, payload, other_fields, .. }| {
-            let hash = self.hasher.hash_one((author, &payload.0, other_fields.get("created_ms")));
-            self.hashes.put(hash, ()).is_none()
-        });
-    }
-}
-
 impl Command {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         match self {
@@ -202,7 +174,6 @@ impl Follow {
         let rpc = self.node.rpc()?;
         let mut page = self.read(&rpc, self.after.as_deref()).await?;
         let mut losses = Losses::default();
-        let mut known = Printed::new();
         let mut printed = 0;
 
         loop {
@@ -213,7 +184,6 @@ impl Follow {
             if page.messages.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
-            known.remove_from(&mut page);
 
             let next = std::mem::take(&mut page.next);
             for message in losses.carry_into(page) {
@@ -270,23 +240,6 @@ mod tests {
     fn payload_is_one_line_of_text() {
         assert_eq!(describe_payload("ä\n\u{1b}[2J".as_bytes()), "ä\\n\\u{1b}[2J");
         assert_eq!(describe_payload(&[0xff, 0]), "0xff00");
-    }
-
-    #[test]
-    fn message_that_a_restarted_node_repeats_is_not_printed() {
-        let page = |times: &[u64]| {
-            let message = |time| json!({ "author": "a", "payload": "0x01", "missed": 0, "gap": false, "created_ms": time });
-            let messages: Vec<_> = times.iter().map(message).collect();
-            let page = json!({ "messages": messages, "next": "", "missed": 0, "gap": false });
-            serde_json::from_value::<Page>(page).unwrap()
-        };
-
-        let mut known = Printed::new();
-        for (times, new) in [(&[1, 2][..], 2), (&[2, 3, 1], 1)] {
-            let mut page = page(times);
-            known.remove_from(&mut page);
-            assert_eq!(page.messages.len(), new);
-        }
     }
 
     #[test]

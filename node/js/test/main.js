@@ -104,7 +104,8 @@ test('js-libp2p fetches a film and exchanges gossip', { timeout: 120_000 }, asyn
     context.after(await subscribed);
     // The relay has `strict_sign = false`, so the peer drops its message.
     await relay.call('p2p_v1_publish', 'tasks', hex('dropped'));
-    for (const text of ['one', 'two', 'three']) {
+    // The last one reaches the relay in pieces.
+    for (const text of ['one', 'two', 'large'.repeat(40_000)]) {
         await origin.call('p2p_v1_publish', 'tasks', hex(text));
         assert.equal(await nextLine(), `received "${text}"`);
     }

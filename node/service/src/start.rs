@@ -245,7 +245,11 @@ pub(crate) fn start(
         overlay,
         has_overlay: !settings.no_overlay,
         has_origin: settings.super_node,
-        logs: nsn_p2p::gossip::Logs::new(&overlay_config.gossip, &metrics.overlay.gossip),
+        logs: nsn_p2p::gossip::Logs::new(
+            &overlay_config.gossip,
+            &metrics.overlay.gossip,
+            overlay_config.dir.as_deref(),
+        ),
         application_keys: Arc::new(ApplicationKeys::new(overlay_config.dht.record_ttl)),
         relay,
         directory,

@@ -169,7 +169,7 @@ pub fn channels(
     let (sender, commands) = mpsc::channel(config.publish_queue);
     let handle =
         GossipHandle { commands: sender, logs: logs.downgrade(), metrics: metrics.clone() };
-    (handle, DriverEnds { commands, logs: LogWriter(logs) })
+    (handle, DriverEnds { commands, logs: LogWriter::new(logs) })
 }
 
 impl GossipHandle {
@@ -235,7 +235,7 @@ mod tests {
 
     fn channels_of(config: &Config) -> (GossipHandle, DriverEnds) {
         let metrics = GossipMetrics::unregistered();
-        channels(config, &metrics, Logs::new(config, &metrics))
+        channels(config, &metrics, Logs::new(config, &metrics, None))
     }
 
     #[tokio::test]

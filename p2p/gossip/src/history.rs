@@ -113,9 +113,14 @@ impl History {
         self.records.get_mut(&key).is_some_and(|it| !std::mem::replace(&mut it.is_forwarded, true))
     }
 
-    /// Forgets the messages that no check of their age lets pass any more.
+    /// The creation time before which no check of its age lets a message pass.
+    pub(crate) fn oldest_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.max_ttl_ms + self.max_skew_ms)
+    }
+
+    /// Forgets the messages that cannot come again.
     pub(crate) fn trim(&mut self, now_ms: u64) {
-        let first = now_ms.saturating_sub(self.max_ttl_ms + self.max_skew_ms) / SPAN_MS;
+        let first = self.oldest_ms(now_ms) / SPAN_MS;
         while let Some(span) = self.spans.first_entry().filter(|span| *span.key() < first) {
             for listed in span.remove().messages {
                 self.records.remove(&listed.key);

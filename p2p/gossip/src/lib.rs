@@ -30,6 +30,7 @@ mod history;
 mod inner;
 mod instrumented;
 mod isolation;
+mod journal;
 mod large_messages;
 mod logs;
 mod mesh_admission;

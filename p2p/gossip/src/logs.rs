@@ -6,18 +6,22 @@ use crate::{
     Channel, Config, GossipMetrics, Message, PeerId, Topic,
     clock::unix_ms,
     history::History,
+    journal::{self, Record},
     message_key::{Head, Key},
-    message_log::{Arrival, Cursor, Delivery, Filter, Limits, MessageLog, Progress, Start, Stored},
+    message_log::{
+        Arrival, Cursor, Delivery, Filter, Limits, MessageLog, PreviousLog, Progress, Start, Stored,
+    },
     topic::ByTopic,
 };
 use nsn_base::sync::lock;
 use prometheus_endpoint::{Counter, U64};
 use std::{
     collections::HashMap,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, Weak},
     time::{Duration, Instant},
 };
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Bytes that a log keeps of received messages, and as many of this node's own.
 const CONTROL_BYTES: usize = 24 << 20;
@@ -91,17 +95,22 @@ pub struct PageLimits {
 }
 
 impl Logs {
-    /// Creates empty logs.
-    pub fn new(config: &Config, metrics: &GossipMetrics) -> Self {
+    /// Creates empty logs. It reads the journal of the previous start in `folder`, which blocks.
+    pub fn new(config: &Config, metrics: &GossipMetrics, folder: Option<&Path>) -> Self {
+        let history = History::new(config, unix_ms());
+        let mut records = folder.map(journal::read).unwrap_or_default();
+        records.retain(|record| record.created_ms >= history.oldest_ms(history.started_ms));
+
         let logs = ByTopic::new(|topic| {
-            let log = MessageLog::new(rand::random(), limits_of(topic.channel(), config));
+            let previous = PreviousLog::new(records.iter().filter(|it| it.topic == topic));
+            let log = MessageLog::new(rand::random(), limits_of(topic.channel(), config), previous);
             SharedLog {
                 state: Arc::new(Mutex::new(State { log, subscribers: HashMap::new(), next_id: 0 })),
                 appended: watch::Sender::new(()),
                 missed: metrics.topics.of(topic).missed.clone(),
             }
         });
-        Self(Arc::new(Shared { logs, history: Mutex::new(History::new(config, unix_ms())) }))
+        Self(Arc::new(Shared { logs, history: Mutex::new(history) }))
     }
 
     /// Subscribes to the messages that other nodes publish from now on.
@@ -172,16 +181,30 @@ impl WeakLogs {
 }
 
 /// The overlay's access to the logs. When it is dropped, each log gets a gap.
-pub struct LogWriter(pub(crate) Logs);
+pub struct LogWriter {
+    logs: Logs,
+    journal: Option<mpsc::Sender<Record>>,
+}
 
 impl LogWriter {
+    pub(crate) fn new(logs: Logs) -> Self {
+        Self { logs, journal: None }
+    }
+
+    /// Keeps the journal in a folder. The returned task writes it, and ends after this is dropped.
+    pub fn start_journal(&mut self, folder: PathBuf) -> impl Future<Output = ()> + use<> {
+        let (queue, task) = journal::writer(folder);
+        self.journal = Some(queue);
+        task
+    }
+
     fn of(&self, topic: Topic) -> &SharedLog {
-        self.0.0.logs.of(topic)
+        self.logs.0.logs.of(topic)
     }
 
     /// The messages that were appended lately, also those that have left the logs.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        lock(&self.0.0.history)
+        lock(&self.logs.0.history)
     }
 
     pub(crate) fn append(&self, arrival: Arrival, now: Instant) {
@@ -190,9 +213,13 @@ impl LogWriter {
         let shared = self.of(arrival.message.topic);
         let mut state = lock(&shared.state);
         let State { log, subscribers, .. } = &mut *state;
-        log.append(arrival, &subscribers.values(), now);
+        let record = log.append(arrival, &subscribers.values(), now);
         drop(state);
 
+        if let Some(journal) = &self.journal {
+            // Gossip does not wait for a slow disk.
+            let _ = journal.try_send(record);
+        }
         shared.appended.send_replace(());
     }
 
@@ -311,10 +338,10 @@ mod tests {
 
     #[tokio::test]
     async fn subscription_outlasts_the_overlay_and_reports_the_gap() {
-        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
+        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered(), None);
         let mut subscription = logs.subscribe(Topic::Tasks);
         for has_gap in [false, true] {
-            append(&LogWriter(logs.clone()), 1);
+            append(&LogWriter::new(logs.clone()), 1);
             let delivery = subscription.peek().await.unwrap();
             subscription.consume(&delivery);
             assert_eq!(delivery.progress.has_gap, has_gap);
@@ -325,8 +352,8 @@ mod tests {
     fn reader_that_asks_every_three_seconds_gets_all_beside_an_author_at_its_full_rate() {
         // The messages a second of a bound author, and their size at its full rate of bytes.
         for (per_second, size) in [(320, 10), (320, 6553), (2, 1 << 20)] {
-            let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
-            let writer = LogWriter(logs.clone());
+            let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered(), None);
+            let writer = LogWriter::new(logs.clone());
             let filter = Filter { prefix: b"chat/".to_vec(), has_own: false };
             let limits = PageLimits { messages: 256, bytes: 1 << 18, message_bytes: 1 << 22 };
             let mut start = Start::Oldest;
@@ -350,8 +377,8 @@ mod tests {
 
     #[test]
     fn pages_keep_their_limits_and_get_past_a_huge_message() {
-        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered());
-        let writer = LogWriter(logs.clone());
+        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered(), None);
+        let writer = LogWriter::new(logs.clone());
         for size in [1, 1, 1, 1, 9, 15, 21, 2] {
             append(&writer, size);
         }

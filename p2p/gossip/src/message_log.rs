@@ -5,18 +5,21 @@
 //! has its [share](crate::shares).
 
 mod losses;
+mod previous;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use crate::{
     Message, PeerId,
     author_rates::Charge,
+    journal::Record,
     message_key::{Head, Key},
     pieces::Pieces,
     shares::{Owner, Shares},
 };
 use libp2p::bytes::Bytes;
 use losses::Losses;
+pub(crate) use previous::PreviousLog;
 use std::{
     collections::{BTreeMap, HashMap},
     fmt,
@@ -29,6 +32,10 @@ use thiserror::Error;
 /// Bytes that an entry takes beside its signed envelope.
 const ENTRY_BYTES: usize = 512;
 
+/// Bits of the interruptions in the text of a position. `read_before` is in the bits above, since released nodes
+/// accept only four numbers.
+const INTERRUPTION_BITS: u32 = 40;
+
 /// A place in a log. As text it is opaque to applications.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
@@ -39,6 +46,8 @@ pub struct Position {
     /// Numbers of messages before this place.
     received: u64,
     own: u64,
+    /// The rank up to which the reader has got the messages of the [`PreviousLog`].
+    read_before: u64,
 }
 
 impl Position {
@@ -60,8 +69,9 @@ pub struct InvalidPosition;
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, interruptions, received, own } = self;
-        write!(f, "{log:x}-{interruptions:x}-{received:x}-{own:x}")
+        let Self { log, interruptions, received, own, read_before } = self;
+        let both = read_before << INTERRUPTION_BITS | interruptions;
+        write!(f, "{log:x}-{both:x}-{received:x}-{own:x}")
     }
 }
 
@@ -71,7 +81,9 @@ impl FromStr for Position {
     fn from_str(text: &str) -> Result<Self, InvalidPosition> {
         let mut numbers = text.trim().splitn(4, '-').map(|part| u64::from_str_radix(part, 16).ok());
         let mut next = || numbers.next().flatten().ok_or(InvalidPosition);
-        Ok(Self { log: next()?, interruptions: next()?, received: next()?, own: next()? })
+        let [log, both, received, own] = [next()?, next()?, next()?, next()?];
+        let interruptions = both % (1 << INTERRUPTION_BITS);
+        Ok(Self { log, interruptions, received, own, read_before: both >> INTERRUPTION_BITS })
     }
 }
 
@@ -80,9 +92,10 @@ impl FromStr for Position {
 pub enum Start {
     /// At the oldest message in the log.
     Oldest,
-    /// Behind a position. One of another log means the oldest message, after a gap.
+    /// Behind a position. One of another log means the oldest message, after a gap. If that is the log of the node's
+    /// previous start, the messages before the position are left out.
     After(Position),
-    /// At the next message that arrives.
+    /// At the next message that arrives, unless it had arrived before a restart.
     Next,
 }
 
@@ -201,6 +214,8 @@ struct Entry {
     /// The place behind it.
     position: Position,
     arrived: Instant,
+    /// Its rank, if the previous log had it too.
+    rank_before: Option<u64>,
 }
 
 impl Entry {
@@ -236,12 +251,13 @@ pub(crate) struct MessageLog {
     received: Lane,
     own: Lane,
     interruptions: Losses,
+    previous: PreviousLog,
     /// Whether the node is known to miss messages at present.
     pub(crate) is_cut_off: bool,
 }
 
 impl MessageLog {
-    pub(crate) fn new(id: u64, limits: Limits) -> Self {
+    pub(crate) fn new(id: u64, limits: Limits, previous: PreviousLog) -> Self {
         Self {
             limits,
             end: Position { log: id, ..Position::default() },
@@ -250,6 +266,7 @@ impl MessageLog {
             received: Lane::new(),
             own: Lane::new(),
             interruptions: Losses::default(),
+            previous,
             is_cut_off: false,
         }
     }
@@ -258,13 +275,13 @@ impl MessageLog {
         if is_own { &mut self.own } else { &mut self.received }
     }
 
-    /// Adds a message, and evicts those beyond the limit of bytes.
+    /// Adds a message, and evicts those beyond the limit of bytes. Returns its record for the journal.
     pub(crate) fn append<'a>(
         &mut self,
         arrival: Arrival,
         subscribers: &(impl Iterator<Item = &'a Cursor> + Clone),
         now: Instant,
-    ) {
+    ) -> Record {
         let count = if arrival.is_own { &mut self.end.own } else { &mut self.end.received };
         *count += 1;
 
@@ -272,9 +289,15 @@ impl MessageLog {
         let lane = self.lane_mut(arrival.is_own);
         lane.shares.add(arrival.owner(), number, arrival.bytes());
         lane.len += 1;
-        self.numbers.insert(arrival.stored.key, number);
-        self.entries.insert(number, Box::new(Entry { arrival, position: self.end, arrived: now }));
+
+        let key = arrival.stored.key;
+        let Message { topic, created_ms, .. } = arrival.message;
+        let rank_before = self.previous.take(key);
+        let entry = Entry { arrival, position: self.end, arrived: now, rank_before };
+        self.numbers.insert(key, number);
+        self.entries.insert(number, Box::new(entry));
         self.evict_surplus(subscribers, now);
+        Record { topic, log: self.end.log, number, key, created_ms }
     }
 
     /// Evicts the messages beyond all limits.
@@ -380,9 +403,13 @@ impl MessageLog {
         let first = Position { log: self.end.log, ..Position::default() };
         let at = |position| Progress { position, ..Progress::default() };
         let progress = match start {
-            Start::Next => at(self.end),
+            Start::Next => at(Position { read_before: self.previous.last_rank(), ..self.end }),
             Start::After(position) if self.contains(position) => at(position),
-            Start::After(_) | Start::Oldest => Progress { has_gap: true, ..at(first) },
+            Start::After(position) => {
+                let read_before = self.previous.rank_at(position.log, position.number());
+                Progress { has_gap: true, ..at(Position { read_before, ..first }) }
+            }
+            Start::Oldest => at(first),
         };
 
         let mut cursor = Cursor { filter, progress };
@@ -404,11 +431,13 @@ impl MessageLog {
     /// Moves a cursor to its next message, and returns that without consuming it.
     pub(crate) fn peek(&self, cursor: &mut Cursor) -> Option<Delivery> {
         cursor.progress.has_gap |= self.is_cut_off;
+        let read_before = cursor.progress.position.read_before;
 
         for (_, entry) in self.entries.range(cursor.progress.position.number() + 1..) {
             self.skip_lost(cursor, entry.start());
             let Arrival { message, is_own, is_hidden, .. } = &entry.arrival;
-            let is_counted = cursor.filter.has_own || !is_own;
+            let is_new = entry.rank_before.is_none_or(|rank| rank > read_before);
+            let is_counted = is_new && (cursor.filter.has_own || !is_own);
             let is_wanted =
                 is_counted && !is_hidden && message.payload.starts_with(&cursor.filter.prefix);
 
@@ -416,7 +445,8 @@ impl MessageLog {
                 cursor.progress.missed += u64::from(is_counted);
                 cursor.progress.has_gap |= is_wanted;
             } else if is_wanted {
-                let progress = Progress { position: entry.position, ..cursor.progress };
+                let position = Position { read_before, ..entry.position };
+                let progress = Progress { position, ..cursor.progress };
                 return Some(Delivery { message: message.clone(), progress });
             }
             cursor.move_behind(entry.position);
@@ -429,7 +459,8 @@ impl MessageLog {
     /// Moves a cursor to a place before which the log has no message for it.
     fn skip_lost(&self, cursor: &mut Cursor, next: Position) {
         let Cursor { filter, progress } = cursor;
-        let at = std::mem::replace(&mut progress.position, next);
+        let at = progress.position;
+        progress.position = Position { read_before: at.read_before, ..next };
         progress.has_gap |=
             self.interruptions.concerns(at.interruptions, next.interruptions, &filter.prefix);
 

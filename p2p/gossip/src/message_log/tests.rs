@@ -25,6 +25,10 @@ pub(crate) fn arrival(number: u64, payload: Vec<u8>) -> Arrival {
     Arrival { message, stored, is_bound: true, is_own: false, is_hidden: false }
 }
 
+fn empty_log(limits: Limits) -> MessageLog {
+    MessageLog::new(1, limits, PreviousLog::default())
+}
+
 fn append(log: &mut MessageLog, number: u64, payload: &[u8]) {
     log.append(arrival(number, payload.to_vec()), &iter::empty(), Instant::now());
 }
@@ -41,7 +45,7 @@ fn numbers(log: &MessageLog, start: Start) -> Vec<u64> {
 #[test]
 fn subscriber_loses_messages_only_to_their_number() {
     let now = Instant::now();
-    let mut log = MessageLog::new(1, LIMITS);
+    let mut log = empty_log(LIMITS);
     let mut slow = log.cursor(Start::Next, Filter::default());
     for number in 0..30 {
         log.append(
@@ -62,8 +66,34 @@ fn subscriber_loses_messages_only_to_their_number() {
 }
 
 #[test]
+fn reader_gets_no_message_again_after_a_restart() {
+    let mut before = empty_log(ROOMY);
+    let records =
+        [1, 2, 3, 4].map(|n| before.append(arrival(n, vec![1]), &iter::empty(), Instant::now()));
+    let after_second =
+        read(&before, &mut before.cursor(Start::Oldest, Filter::default()))[1].progress;
+
+    // The first message has expired. The others come in another order, among new ones.
+    let mut log = MessageLog::new(2, ROOMY, PreviousLog::new(records[1..].iter()));
+    let mut subscriber = log.cursor(Start::Next, Filter::default());
+    let continued = log.cursor(Start::After(after_second.position), Filter::default()).progress;
+    for number in [5, 4, 2, 6, 3] {
+        append(&mut log, number, &[1]);
+    }
+
+    assert!(continued.has_gap);
+    let as_text = continued.position.to_string();
+    assert_eq!(numbers(&log, Start::After(as_text.parse().unwrap())), [5, 4, 6, 3]);
+    let first = read(&log, &mut subscriber).remove(0).progress.position;
+    assert_eq!(numbers(&log, Start::After(first)), [6]);
+    assert_eq!(numbers(&log, Start::Oldest), [5, 4, 2, 6, 3]);
+    let of_another_node = Position { log: 3, ..after_second.position };
+    assert_eq!(numbers(&log, Start::After(of_another_node)), [5, 4, 2, 6, 3]);
+}
+
+#[test]
 fn position_of_another_log_is_a_gap_before_all_messages() {
-    let mut log = MessageLog::new(1, LIMITS);
+    let mut log = empty_log(LIMITS);
     let other = Start::After(Position { log: 2, ..Position::default() });
     let future = Start::After(Position { received: 9, ..log.end });
     assert!(log.cursor(other, Filter::default()).progress.has_gap, "also in an empty log");
@@ -80,7 +110,7 @@ fn position_of_another_log_is_a_gap_before_all_messages() {
 
 #[test]
 fn hidden_author_is_not_replayed() {
-    let mut log = MessageLog::new(1, ROOMY);
+    let mut log = empty_log(ROOMY);
     (0..4).for_each(|n| append(&mut log, n.into(), &[n % 2]));
     log.hide(&arrival(0, vec![0]).message.author);
     assert_eq!(numbers(&log, Start::Oldest), [1, 3]);
@@ -88,7 +118,7 @@ fn hidden_author_is_not_replayed() {
 
 #[test]
 fn busy_author_displaces_only_its_own_messages() {
-    let mut log = MessageLog::new(1, ROOMY);
+    let mut log = empty_log(ROOMY);
     let start = Start::After(log.end);
     for number in 0..1000 {
         append(&mut log, number, if number % 200 == 0 { b"chat/" } else { b"flood/" });
@@ -105,7 +135,7 @@ fn busy_author_displaces_only_its_own_messages() {
 #[test]
 fn largest_message_stays_for_its_grace_in_a_full_log() {
     let grace = Duration::from_secs(30);
-    let mut log = MessageLog::new(1, Limits { grace, ..ROOMY });
+    let mut log = empty_log(Limits { grace, ..ROOMY });
     (0..18).for_each(|author| append(&mut log, author.into(), &[author]));
     append(&mut log, 99, &[99; 5 * ENTRY_BYTES]);
     assert_eq!(numbers(&log, Start::Oldest).last(), Some(&99));
@@ -117,7 +147,7 @@ fn largest_message_stays_for_its_grace_in_a_full_log() {
 #[test]
 fn reported_loss_is_a_gap_for_its_prefix_until_it_is_forgotten() {
     let now = Instant::now();
-    let mut log = MessageLog::new(1, ROOMY);
+    let mut log = empty_log(ROOMY);
     let start = Start::After(log.end);
     log.interrupt(Head::of(b"jobs/17"), now);
     let has_gap = |log: &MessageLog, prefix: &[u8]| {
@@ -131,7 +161,7 @@ fn reported_loss_is_a_gap_for_its_prefix_until_it_is_forgotten() {
 
 #[test]
 fn each_reader_has_a_gap_while_the_node_is_cut_off() {
-    let mut log = MessageLog::new(1, ROOMY);
+    let mut log = empty_log(ROOMY);
     log.is_cut_off = true;
     for start in [Start::Oldest, Start::Next] {
         let mut cursor = log.cursor(start, Filter::default());
@@ -171,7 +201,7 @@ proptest! {
     ) {
         let mut now = Instant::now();
         let limits = Limits { readable, bytes: 6 * ENTRY_BYTES, age: Duration::from_secs(2), ..LIMITS };
-        let mut log = MessageLog::new(1, limits);
+        let mut log = empty_log(limits);
         let mut position = log.end.to_string();
         let mut wanted = Vec::new();
         let mut got = Vec::new();

@@ -75,8 +75,8 @@ impl Network {
         let chain = Arc::<StaticReputation>::default();
         let node = |(number, conduct): (u8, &Conduct)| {
             chain.set(key(number), Some(Standing::NEUTRAL));
-            let logs = Logs::new(config, &GossipMetrics::unregistered());
-            let writer = LogWriter(logs.clone());
+            let logs = Logs::new(config, &GossipMetrics::unregistered(), None);
+            let writer = LogWriter::new(logs.clone());
             let peer = identity(number).peer_id();
             Node {
                 peer,

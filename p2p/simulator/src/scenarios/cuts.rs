@@ -59,7 +59,7 @@ pub struct Options {
 #[derive(Default)]
 struct Reader {
     numbers: BTreeSet<u64>,
-    /// Messages that one subscription has got more than once.
+    /// Messages that it has got more than once.
     repeated: u64,
     gaps: u64,
 }
@@ -76,13 +76,12 @@ impl Machine {
         let mut subscription = member.node.overlay.gossip.subscribe(TOPIC)?;
         let reader = Arc::clone(&self.reader);
         member.process.spawn(async move {
-            let mut seen = BTreeSet::new();
             while let Some(delivery) = subscription.peek().await {
                 subscription.consume(&delivery);
                 let number = delivery.message.payload.first_chunk().expect("a number");
                 let mut reader = lock(&reader);
-                reader.numbers.insert(u64::from_be_bytes(*number));
-                reader.repeated += u64::from(!seen.insert(*number));
+                let is_new = reader.numbers.insert(u64::from_be_bytes(*number));
+                reader.repeated += u64::from(!is_new);
                 reader.gaps += u64::from(delivery.progress.has_gap);
             }
         });
@@ -197,7 +196,12 @@ pub fn run(setup: Setup, options: &Options) -> Outcomes {
 }
 
 async fn measure(setup: Setup, options: &Options) -> Outcomes {
-    let installations = Installation::network(setup, options.nodes.into())?;
+    let disks = tempfile::tempdir()?;
+    let mut installations = Installation::network(setup, options.nodes.into())?;
+    for (number, installation) in installations.iter_mut().enumerate() {
+        installation.set_dir(disks.path().join(number.to_string()));
+    }
+
     let mut machines = Vec::new();
     for (member, installation) in start_all(&installations).await?.into_iter().zip(installations) {
         let mut machine =

@@ -9,7 +9,7 @@ use libp2p::{
 use nsn_base::clock::unix_ms;
 use nsn_p2p::{
     Multiaddr, Protocols,
-    gossip::{Envelope, Subscription, Topic},
+    gossip::{Envelope, Mode, Subscription, Topic},
 };
 use nsn_testnet::{
     GENESIS, Node,
@@ -136,23 +136,36 @@ async fn large_message_passes_a_chain_of_foreign_peers_and_nodes_in_both_directi
 }
 
 #[tokio::test]
-async fn restarted_node_catches_up_over_quic_and_tcp() {
+async fn restarted_node_delivers_only_what_it_has_missed_over_quic_and_tcp() {
     let over = async |listen: &str, number: u8| {
+        let dir = tempfile::tempdir().unwrap();
         let author = start_at(number, &[listen], vec![], refill_quickly);
-        let bootnodes = vec![author.address().await.unwrap()];
-        let reader = start_at(number + 1, &[listen], bootnodes.clone(), refill_quickly);
+        let bootnode = author.address().await.unwrap();
+        let start_reader = || {
+            let reader = start_at(number + 1, &[listen], vec![bootnode.clone()], |config| {
+                refill_quickly(config);
+                config.dir = Some(dir.path().into());
+            });
+            let subscription = reader.overlay.gossip.subscribe(Topic::Tasks).unwrap();
+            (reader, subscription)
+        };
+
+        let (reader, mut subscription) = start_reader();
         wait_for_mesh(&author, 1).await;
-        author.overlay.gossip.publish(Topic::Tasks, vec![1; LARGE]).await.unwrap();
-        author.overlay.gossip.publish(Topic::Tasks, vec![2]).await.unwrap();
+        author.overlay.gossip.publish(Topic::Tasks, vec![0; 2]).await.unwrap();
+        assert_eq!(next(&mut subscription).await, [0; 2]);
         stop_all([reader]).await;
 
-        let reader = start_at(number + 1, &[listen], bootnodes, refill_quickly);
-        let mut subscription = reader.overlay.gossip.subscribe(Topic::Tasks).unwrap();
+        let mode = Mode { allows_no_peers: true, ..Mode::default() };
+        for payload in [vec![1; LARGE], vec![2]] {
+            author.overlay.gossip.publish_with(Topic::Tasks, payload, mode).await.unwrap();
+        }
+        let (reader, mut subscription) = start_reader();
         let mut lengths =
             [next(&mut subscription).await.len(), next(&mut subscription).await.len()];
         lengths.sort_unstable();
         assert_eq!(lengths, [1, LARGE]);
-        assert_eq!(on_tasks(&reader, "messages_caught_up_total"), 1.0);
+        assert_eq!(on_tasks(&reader, "messages_caught_up_total"), 2.0);
         stop_all([author, reader]).await;
     };
     tokio::join!(over(QUIC, 1), over(TCP, 3));
