@@ -143,8 +143,8 @@ documented! {
         ) -> RpcResult<()>;
 
         /// A page of the recent messages of `topic`, oldest first. Pass its `next` as `after` for the
-        /// next page; an empty page is the end so far. The log keeps 256 messages, or 16 on `video`, for
-        /// two minutes. A payload above 4 MiB counts as missed: it needs `p2p_v1_subscribe`.
+        /// next page; an empty page is the end so far. The log keeps messages for two minutes,
+        /// unless it is full. A payload above 4 MiB counts as missed: it needs `p2p_v1_subscribe`.
         #[method(name = "p2p_v1_messages", with_extensions)]
         async fn messages(
             &self,
