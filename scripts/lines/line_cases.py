@@ -67,6 +67,7 @@ SCENARIOS: dict[str, Case] = {
     "link.shared_name": one_link.shared_name,
     "gossip.quic": partial(messages.slow_lines, QUIC),
     "gossip.tcp": partial(messages.slow_lines, TCP),
+    "gossip.circuit": messages.circuit,
     "gossip.released": messages.released_chain,
     "founding": founding.founding,
     "first_node.alone": first_node.alone,

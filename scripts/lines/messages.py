@@ -1,28 +1,29 @@
-"""Cases of gossip between real nodes: a large message on slow lines, a cut, and a chain with released nodes."""
+"""Cases of gossip between real nodes: large messages and faults on slow lines, a circuit, and released nodes."""
 
 import os
 import re
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import combinations
-from typing import Any
+from signal import Signals
 
 from network import MIB, Lab, Line, require, until
 from results import Result
-from sending import RELEASES, released_program
+from sending import CHAIN, RELEASES, VALIDATOR, key_file, released_program
 from servers import Node
 
 LINE = Line(20, 40)
 NODES = 5
 
-# Time after its start in which an unbound node gains the right to send 1 MiB, in seconds.
+# Time in which a node gains the right to send its largest message, in seconds.
 BURST_SECONDS = 21
 
-# Small messages that are timed, and the seconds between two of them.
-SMALL_MESSAGES = 10
+# Seconds between two small messages that are timed.
 SMALL_GAP = 0.1
 
-CUT_SECONDS = 30
+FAULT_SECONDS = 30
+MESSAGES_A_SECOND = 30
 
 
 def publish(node: Node, topic: str, payload: bytes) -> None:
@@ -35,7 +36,7 @@ def on_topic(node: Node, name: str, topic: str) -> float:
     return sum(map(float, re.findall(pattern, node.metrics(), re.MULTILINE)))
 
 
-def wait_for(readers: list[Node], topic: str, count: int) -> list[float]:
+def wait_for(readers: list[Node], topic: str, count: float) -> list[float]:
     """Waits until each node has accepted so many messages. Returns the sum of their delays at each, in seconds."""
     until(topic, lambda: all(on_topic(it, "propagation_seconds_count", topic) >= count for it in readers))
     return [on_topic(it, "propagation_seconds_sum", topic) for it in readers]
@@ -46,58 +47,120 @@ def wait_for_meshes(nodes: list[Node]) -> None:
     time.sleep(BURST_SECONDS)
 
 
-def small_delay(author: Node, readers: list[Node], topic: str) -> float:
-    """The mean delay of small messages at the slowest reader, in seconds."""
-    for _ in range(SMALL_MESSAGES):
+def small_delay(author: Node, readers: list[Node], topic: str, count: int) -> float:
+    """The mean delay of small messages at the slowest reader, in seconds. The topic must be unused."""
+    for _ in range(count):
         publish(author, topic, b"small")
         time.sleep(SMALL_GAP)
-    return max(wait_for(readers, topic, SMALL_MESSAGES)) / SMALL_MESSAGES
+    return max(wait_for(readers, topic, count)) / count
 
 
-def cut(author: Node, victim: Node, nodes: list[Node]) -> list[Result]:
-    """Cuts a node off while another publishes five messages a second."""
-    starts = [node.rpc("p2p_v1_messages", "challenges")["next"] for node in nodes]
-    sent = [number.to_bytes(2, "big") for number in range(5 * CUT_SECONDS)]
-    victim.host.set_line(replace(LINE, loss_percent=100))
-    for payload in sent:
-        publish(author, "challenges", payload)
-        time.sleep(CUT_SECONDS / len(sent))
-    victim.host.set_line(LINE)
-
-    returned = time.monotonic()
-    wait_for([victim], "challenges", len(sent))
-    took = time.monotonic() - returned
-    wanted = sorted(f"0x{payload.hex()}" for payload in sent)
-    wrong = 0
-    for node, start in zip(nodes, starts, strict=True):
-        page: dict[str, Any] = node.rpc("p2p_v1_messages", "challenges", {"after": start, "own": True})
-        wrong += page["gap"] or sorted(it["payload"] for it in page["messages"]) != wanted
+def large(author: Node, readers: list[Node], mib: int, topic: str, small_topic: str, seconds: float) -> list[Result]:
+    """Sends a large message, and from the same node small ones while it is on its way."""
+    nodes = [author, *readers]
+    sent_before = sum(node.host.traffic().sent for node in nodes)
+    publish(author, topic, b"large" + os.urandom(mib * MIB - len(b"large")))
+    small = small_delay(author, readers, small_topic, max(10, 4 * mib))
+    delays = wait_for(readers, topic, 1)
+    sent = sum(node.host.traffic().sent for node in nodes) - sent_before
     return [
-        Result("cut.wrong", wrong, "readers with a gap, a loss or a repeat", at_most=0, in_each_run=True),
-        Result("cut.caught_up", took, "s after the cut"),
+        Result(f"{mib}mib", max(delays), "s at the last reader", at_most=seconds),
+        Result(f"{mib}mib.copies", sent / (mib * MIB) / len(readers), "x the payload", at_most=1.3),
+        Result(f"{mib}mib.small", small, "s"),
+    ]
+
+
+class Reader:
+    """A program that reads the pages of a node, and keeps its position."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.position: str | None = None
+        self.payloads: list[str] = []
+        self.has_gap = False
+        self.read()
+        self.payloads.clear()
+
+    def read(self) -> int:
+        """Reads until a page is empty, and returns the number of all messages so far."""
+        while True:
+            page = self.node.rpc("p2p_v1_messages", "challenges", {"after": self.position, "own": True})
+            self.position = page["next"]
+            self.has_gap |= page["gap"]
+            self.payloads += [message["payload"] for message in page["messages"]]
+            if not page["messages"]:
+                return len(self.payloads)
+
+
+def fault(name: str, nodes: list[Node], begin: Callable[[], object], end: Callable[[], object]) -> list[Result]:
+    """The first node publishes before and during a fault of the last."""
+    readers = [Reader(node) for node in nodes]
+    sent: list[str] = []
+
+    def publish_for(seconds: int) -> None:
+        began = time.monotonic()
+        for number in range(seconds * MESSAGES_A_SECOND):
+            time.sleep(max(0, began + number / MESSAGES_A_SECOND - time.monotonic()))
+            payload = f"{name} {len(sent)}".encode()
+            publish(nodes[0], "challenges", payload)
+            sent.append(f"0x{payload.hex()}")
+
+    # The last reader is behind when the fault begins.
+    publish_for(1)
+    readers[-1].read()
+    publish_for(1)
+    begin()
+    publish_for(FAULT_SECONDS)
+    end()
+
+    ended = time.monotonic()
+    until("all messages", lambda: readers[-1].read() >= len(sent))
+    took = time.monotonic() - ended
+    time.sleep(5)
+    wrong = sum(it.read() != len(sent) or set(it.payloads) != set(sent) for it in readers)
+    gaps = sum(reader.has_gap for reader in readers)
+    return [
+        Result(f"{name}.wrong", wrong, "readers with a loss or a repeat", at_most=0, in_each_run=True),
+        # A restart always gives a gap.
+        Result(f"{name}.gaps", gaps, "readers", at_most=int(name == "restart"), in_each_run=True),
+        Result(f"{name}.caught_up", took, "s after its end"),
     ]
 
 
 def slow_lines(transport: str, lab: Lab) -> list[Result]:
-    """Five nodes, the last of them behind a NAT."""
-    author = Node(lab.host(LINE), "--relay", transport=transport)
+    """Five nodes. The first is bound to an account, and the last is behind a NAT."""
+    author = Node(lab.host(LINE), f"{VALIDATOR} --rpc-max-request-size 34", transport=transport)
     hosts = [*(lab.host(LINE) for _ in range(NODES - 2)), lab.home_host(LINE)]
-    readers = [Node(host, "--relay", author, transport=transport) for host in hosts]
+    readers = [Node(host, f"{CHAIN} --relay", author, transport=transport) for host in hosts]
     nodes = [author, *readers]
+    author.command(f"peer bind --key-file {key_file(author.host, 'Bob')}")
     wait_for_meshes(nodes)
-    alone = small_delay(author, readers, "recipes")
 
-    sent_before = sum(node.host.traffic().sent for node in nodes)
-    publish(author, "tasks", os.urandom(MIB))
-    beside = small_delay(author, readers, "attestations")
-    delays = wait_for(readers, "tasks", 1)
-    sent = sum(node.host.traffic().sent for node in nodes) - sent_before
+    last = readers[-1]
+    cut_off = replace(LINE, loss_percent=100)
     return [
-        Result("large", max(delays), "s for 1 MiB", at_most=4),
-        Result("copies", sent / MIB / len(readers), "x the payload", at_most=1.3),
-        Result("small_beside", beside, "s", detail={"alone": alone}),
-        *cut(author, readers[-1], nodes),
+        Result("small", small_delay(author, readers, "recipes", 10), "s"),
+        *large(author, readers, 1, "tasks", "attestations", seconds=4),
+        *large(author, readers, 16, "video", "challenges", seconds=14),
+        *fault("cut", nodes, lambda: last.host.set_line(cut_off), lambda: last.host.set_line(LINE)),
+        *fault("restart", nodes, lambda: last.stop(Signals.SIGKILL), last.start),
     ]
+
+
+def circuit(lab: Lab) -> list[Result]:
+    """Two nodes that reach each other only through a circuit relay, which takes no large message itself."""
+    relay = Node(lab.host(LINE), "--relay", settings="overlay.gossip.control_max_payload = 1000")
+    hosts = [lab.host(LINE), lab.host(LINE)]
+    lab.separate(*hosts)
+    author, reader = (Node(host, "--relay", relay, 'overlay.nat.relay.client.enabled = "always"') for host in hosts)
+    reservations = until("a reservation", lambda: reader.rpc("p2p_v1_natStatus")["reservations"])
+    author.rpc("p2p_v1_connect", reservations[0]["address"])
+    wait_for_meshes([author, reader])
+
+    publish(author, "tasks", os.urandom(MIB))
+    delays = wait_for([reader], "tasks", 1)
+    require(relay.metric("nsn_p2p_nat_relay_bytes_total") > MIB, "the message has passed no circuit")
+    return [Result("1mib", max(delays), "s")]
 
 
 def released_chain(lab: Lab) -> list[Result]:
