@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Checks that crates depend on each other in the direction of LAYERS, and that the modules directly below
-`src` of each crate import each other in one direction too. Tests do not count.
+`src` of each crate import each other in one direction too. The overlay must reach nothing of video. Tests do not count.
 
   scripts/crates.py    prints each dependency that goes against the direction; exit status 1 if there is
                        one or an import cycle
@@ -13,6 +13,7 @@ import sys
 import tomllib
 from collections import defaultdict
 from pathlib import Path
+from typing import Any
 
 # Folders of the crates. A crate may use those of earlier lines, and for its tests all.
 LAYERS = """
@@ -20,11 +21,11 @@ LAYERS = """
     pallets/audits/runtime-api pallets/catalogue/runtime-api pallets/reputation
     pallets/audits pallets/validators
     pallets/catalogue
-    node/metadata node/primitives p2p/base
-    node/chain-view p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/turn
+    node/metadata node/types p2p/base
+    node/chain-view node/primitives p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/turn
     p2p/nat
     p2p
-    relay/shard
+    node/overlay relay/shard
     relay/pacing relay/store
     relay/live relay/upstream
     relay relay/site
@@ -37,6 +38,10 @@ LAYERS = """
     node/tests p2p/testnet
     p2p/simulator
 """
+
+# The overlay's library, and the beginnings of the folders that it must not reach.
+OVERLAY = "node/overlay"
+VIDEO = ("relay", "pallets/audits", "pallets/catalogue")
 
 
 def manifests():
@@ -58,6 +63,14 @@ def against_the_direction(crates):
         for used in map(folders.get, manifest.get("dependencies", {})):
             if used and layers[used] >= layers[folder]:
                 yield folder, used
+
+
+def reached_from(folder: str, crates: dict[str, Any]) -> set[str]:
+    """The folders of a crate and of all crates of the workspace that are built for it."""
+    manifest = crates[folder]
+    names = {*manifest.get("dependencies", {}), *manifest.get("build-dependencies", {})}
+    used = [other for other in crates if crates[other]["package"]["name"] in names]
+    return {folder}.union(*(reached_from(other, crates) for other in used))
 
 
 def imported_modules(source):
@@ -91,11 +104,13 @@ def main():
     for folder, used in wrong:
         print(f"{folder} depends on {used}, against the direction of data flow")
     print(f"{len(wrong)} dependencies of crates go against the direction of data flow")
+    video = sorted(folder for folder in reached_from(OVERLAY, crates) if folder.startswith(VIDEO))
+    print(f"{OVERLAY} depends on {len(video)} crates of video", *video)
     cycles = {folder: cycle for folder in crates if (cycle := import_cycle(folder))}
     for folder, cycle in cycles.items():
         print(f"modules of {folder} import each other: {' -> '.join(cycle)}")
     print(f"{len(cycles)} of {len(crates)} crates have an import cycle")
-    return 1 if wrong or cycles else 0
+    return 1 if wrong or video or cycles else 0
 
 
 if __name__ == "__main__":

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Checks that the example chain resolves outside the workspace, as docs/library.md shows. Compiles nothing.
+"""Checks that the example chain resolves outside the workspace, with and without video, as its two guides show.
 
-  scripts/library.py    runs the page's console blocks in a temporary folder; exit status 1 after a fault
+  scripts/library.py            runs each page's console blocks in a temporary folder; exit status 1 after a fault
+  scripts/library.py --build    also builds the chain without video there, and tests three of its nodes (15 minutes)
 
-The copy must have each SDK crate once, and the versions of the root's Cargo.toml and Cargo.lock. Its git source is
+A copy must have each SDK crate once, and the versions of the root's Cargo.toml and Cargo.lock. Its git source is
 the last commit of this repository, so commit a change of dependencies first.
 """
 
@@ -18,10 +19,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import overlay_host
 from transcripts import line_pattern, transcripts
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = Path("docs/library.md")
+OVERLAY_PAGE = Path("docs/library.md")
+VIDEO_PAGE = Path("docs/video-library.md")
 MANIFEST = Path("node/example/standalone.toml")
 # The folder that the page's commands create.
 COPY = "my-chain"
@@ -58,13 +61,13 @@ def manifest_faults() -> Iterator[str]:
             yield f"{MANIFEST}: {name} is {entry}, but Cargo.toml asks for {expected}"
 
     rust = f"Rust {root['rust-version']}"
-    if rust not in (ROOT / PAGE).read_text():
-        yield f"{PAGE}: the page does not name {rust}"
+    if rust not in (ROOT / OVERLAY_PAGE).read_text():
+        yield f"{OVERLAY_PAGE}: the page does not name {rust}"
 
 
-def page_faults(folder: Path) -> Iterator[str]:
+def page_faults(page: Path, folder: Path) -> Iterator[str]:
     """Runs the page's commands in one shell. They must print each line that it shows, where "…" is any text."""
-    examples = [example for block in transcripts((ROOT / PAGE).read_text()) for example in block]
+    examples = [example for block in transcripts((ROOT / page).read_text()) for example in block]
     commands = [example.command for example in examples]
     shown = [line for example in examples for line in example.shown.splitlines()]
 
@@ -73,12 +76,12 @@ def page_faults(folder: Path) -> Iterator[str]:
     result = subprocess.run(["bash", "-ec", script], cwd=folder, env=environment, capture_output=True, text=True)
     printed = result.stdout + result.stderr
     if result.returncode != 0:
-        yield f"{PAGE}: a command failed:\n{printed}"
+        yield f"{page}: a command failed:\n{printed}"
         return
 
     for line in shown:
         if not re.search(line_pattern(line), printed):
-            yield f"{PAGE}: no command printed: {line}"
+            yield f"{page}: no command printed: {line}"
 
 
 def registry_crates(lock: Path) -> set[str]:
@@ -96,10 +99,29 @@ def lock_faults(lock: Path) -> Iterator[str]:
         yield f"the copy uses {crate}, which is not in Cargo.lock"
 
 
-def main() -> int:
+def video_crates(lock: Path) -> Iterator[str]:
+    folders = [*ROOT.glob("relay/**/Cargo.toml"), *ROOT.glob("pallets/[ac]*/**/Cargo.toml")]
+    names = {read_toml(manifest)["package"]["name"] for manifest in folders}
+    for crate in read_toml(lock)["package"]:
+        if crate["name"] in names:
+            yield f"the copy without video has the crate {crate['name']}"
+
+
+def copy_faults(page: Path, should_build: bool) -> list[str]:
     with tempfile.TemporaryDirectory(prefix="nsn-library.") as name:
-        folder = Path(name)
-        faults = [*manifest_faults(), *page_faults(folder)] or list(lock_faults(folder / COPY / "Cargo.lock"))
+        copy = Path(name, COPY)
+        faults = list(page_faults(page, Path(name))) or list(lock_faults(copy / "Cargo.lock"))
+        if page == OVERLAY_PAGE and not faults:
+            faults = list(video_crates(copy / "Cargo.lock"))
+            if should_build:
+                overlay_host.test(overlay_host.build(copy), Path(name))
+        return faults
+
+
+def main() -> int:
+    if sys.argv[1:] not in ([], ["--build"]):
+        sys.exit(__doc__)
+    faults = [*manifest_faults(), *copy_faults(VIDEO_PAGE, False), *copy_faults(OVERLAY_PAGE, bool(sys.argv[1:]))]
 
     print("\n".join(faults) or "the example resolves outside the workspace, with the locked versions")
     return 1 if faults else 0

@@ -1,4 +1,4 @@
-//! The command line: Substrate's options and subcommands, and those of the video network.
+//! The command line: Substrate's options and subcommands, and those of the overlay and video.
 
 mod groups;
 mod guides;
@@ -25,7 +25,7 @@ pub struct Cli {
     #[command(subcommand)]
     pub subcommand: Option<Subcommand>,
 
-    /// Options of the video network.
+    /// Options of the overlay and video.
     #[command(flatten)]
     pub nsn: nsn_service::Args,
 

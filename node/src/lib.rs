@@ -1,11 +1,11 @@
-//! A Substrate chain node that also carries a video distribution network.
+//! A Substrate node with an overlay, and a video relay on it.
 //!
 //! ```text
 //!  command line (cli, command, start)
 //!        |
 //!  service      the Substrate node: client, block network, consensus, JSON-RPC
 //!        |  client, pool
-//!  nsn_service  the video network, as any other node would add it
+//!  nsn_service  the overlay and video, as any other node would add them
 //! ```
 //!
 //! Commands that query or command a running node are in `nsn-client`; those that create keys and

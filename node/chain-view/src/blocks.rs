@@ -1,6 +1,6 @@
 //! The blocks whose state the services read.
 
-use nsn_primitives::Block;
+use nsn_types::Block;
 use sp_blockchain::HeaderBackend;
 use sp_runtime::DigestItem;
 

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use futures::{StreamExt, stream, stream::BoxStream};
-use nsn_primitives::{AccountId, Block};
+use nsn_types::{AccountId, Block};
 use pallet_reputation_runtime_api::{MAX_PAGE, OverlayKey, PeerChange, PeerEarned, ReputationApi};
 use sc_client_api::{BlockchainEvents, HeaderBackend};
 use sp_api::{ApiError, ProvideRuntimeApi};

@@ -16,12 +16,12 @@ pub struct BlockRef {
     /// Height; 0 for genesis.
     pub number: u32,
     /// Hash of the header.
-    pub hash: nsn_primitives::Hash,
+    pub hash: nsn_types::Hash,
 }
 
 impl BlockRef {
     /// No block. Used where no state was read yet.
-    pub const NONE: Self = Self { number: 0, hash: nsn_primitives::Hash::zero() };
+    pub const NONE: Self = Self { number: 0, hash: nsn_types::Hash::zero() };
 }
 
 /// Differences from a table: the earned scores of a key, or `None` if it is not bound.

@@ -1,5 +1,6 @@
 //! What a node and its commands agree on: answers of JSON-RPC methods, error codes, and limits.
 
+pub use nsn_types::code;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,16 +19,6 @@ pub fn is_authoring(authored: u32, best: u32, validators: usize) -> bool {
 
 /// Maximum length of a specification that a node passes on, in bytes.
 pub const MAX_SPECIFICATION: usize = 64 << 20;
-
-/// Error codes of the node's own methods, in addition to those of JSON-RPC.
-pub mod code {
-    /// The service behind the method is disabled, starting or restarting.
-    pub const SERVICE_DOWN: i32 = -33_001;
-    /// The request failed. The message states the reason and whether to try again.
-    pub const FAILED: i32 = -33_002;
-    /// An argument is invalid.
-    pub const BAD_ARGUMENT: i32 = -33_003;
-}
 
 /// The result of a publication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,27 +4,34 @@ use std::{sync::Arc, time::Duration};
 
 use jsonrpsee::{Methods, RpcModule};
 use nsn_base::Problems;
-use nsn_chain_view::ClientChain;
+use nsn_overlay::extension::{AddressProtocol, Builder, register};
 use nsn_primitives::{AccountId, Block, Hash};
 use sc_client_api::Backend;
 use sc_network::{
     NetworkBackend, config::FullNetworkConfiguration, service::traits::NetworkService,
 };
 use sc_network_sync::SyncingService;
-use sc_service::{ChainType, Configuration, Error, TaskManager};
+use sc_service::{Configuration, Error, TaskManager};
 use sc_transaction_pool_api::TransactionPool;
 use sp_keystore::KeystorePtr;
 use tokio::{signal::unix::Signal, sync::watch};
 
 use crate::{
-    OverlayHandle, block_peers,
-    chain::{Adapter, ChainHandles, Client, HostClient},
-    config::EffectiveSettings,
-    first_peers::{AddressProtocol, bootnodes_of_spec},
-    listen,
-    reload::Reloader,
+    audit::ChainHandles,
+    chain::{Adapter, Client, HostClient},
+    config::{
+        EffectiveSettings,
+        limits::{self, Machine},
+        live::LiveSettings,
+        reload::Reloader,
+    },
+    overlay_handle::OverlayHandle,
     rpc,
-    start::{self, Running},
+    serving::{
+        listen,
+        relay::{CACHE_DIR, ORIGIN_DIR},
+    },
+    start::{self, Metrics, Running, Setup},
 };
 
 /// The parts of a node that the services use.
@@ -55,14 +62,9 @@ pub fn prepare<N: NetworkBackend<Block, Hash>>(
     net_config: &mut FullNetworkConfiguration<Block, Hash, N>,
 ) -> Result<Prepared, Error> {
     let settings = settings.for_node(config)?;
-    if !settings.settings.no_overlay {
-        let configured = &settings.settings.overlay.public_addrs;
-        block_peers::add_public_addrs(&mut net_config.network_config, configured);
-    }
-
     Ok(Prepared {
+        protocol: register(&settings.settings.of_overlay(), genesis, net_config),
         settings,
-        protocol: AddressProtocol::register(net_config, genesis),
         problems: None,
         is_temporary: false,
         silent_validators: watch::Sender::new(None).subscribe(),
@@ -102,70 +104,72 @@ impl Prepared {
     /// # Errors
     /// If the chain's specification names a wrong bootnode, or the network key, a metric or the threads cannot
     /// be set up. A service that fails later is restarted.
-    pub fn start<C, B, P>(
-        mut self,
-        config: &Configuration,
-        host: Host<C, P>,
-    ) -> Result<Services, Error>
+    pub fn start<C, B, P>(self, config: &Configuration, host: Host<C, P>) -> Result<Services, Error>
     where
         C: HostClient<B>,
         B: Backend<Block> + 'static,
         P: TransactionPool<Block = Block> + 'static,
     {
         let Host { client, pool, keystore, network, sync, block_time } = host;
-        let problems = match self.problems.take() {
+        let Self { settings, protocol, problems, is_temporary, silent_validators } = self;
+        let problems = match problems {
             Some(problems) => problems,
             None => Problems::new(config.prometheus_registry())?,
         };
+        let audits = start::audits(config, &settings.settings);
+        let metrics = Metrics::register(config.prometheus_registry(), audits).map_err(|error| {
+            Error::Application(format!("metrics cannot be registered: {error}").into())
+        })?;
 
-        let reputation = Box::new(ClientChain::new(Arc::clone(&client)));
+        let misbehaviour = settings.misbehaviour;
+        let fault_of = |name: &str| settings.fault.clone().filter(|fault| fault.service == name);
+        let [overlay_fault, relay_fault] = ["overlay", "relay"].map(fault_of);
+        let (reloader, settings) = settings_in_effect(config, settings, &problems)?;
+
+        let overlay_host =
+            nsn_overlay::Host { client: Arc::clone(&client), network, sync: Arc::clone(&sync) };
+        let overlay_settings = settings.started.of_overlay();
+        let builder = Builder::new(
+            config,
+            overlay_host,
+            overlay_settings,
+            protocol,
+            problems,
+            overlay_fault,
+        )?;
+
         let client = Arc::new(Client::new(Arc::new(Adapter::<C, B>::new(client)), block_time));
-        let silent_validators = self.silent_validators.clone();
-        let chain =
-            ChainHandles { client, pool, keystore, network, sync, silent_validators, problems };
-        self.start_on(config, &chain, reputation)
+        let setup = Setup {
+            chain: ChainHandles { client, pool, keystore, sync },
+            settings: Arc::new(settings),
+            silent_validators,
+            is_temporary,
+            relay_fault,
+            misbehaviour,
+        };
+        Ok(Services { running: start::start(config, builder, setup, metrics)?, reloader })
+    }
+}
+
+/// Adapts the settings to this machine, and makes the reloader that can change them later.
+fn settings_in_effect(
+    config: &Configuration,
+    mut settings: EffectiveSettings,
+    problems: &Problems,
+) -> Result<(Reloader, LiveSettings), Error> {
+    let (reloader, written) = Reloader::new(settings.clone(), config)?;
+    if !nsn_base::host::has_ipv6() {
+        listen::use_ipv4(&mut settings.settings);
     }
 
-    fn start_on(
-        self,
-        config: &Configuration,
-        chain: &ChainHandles,
-        reputation: Box<dyn nsn_chain_view::Chain>,
-    ) -> Result<Services, Error> {
-        let Self { mut settings, protocol, is_temporary, .. } = self;
-        let (reloader, live) = Reloader::new(settings.clone(), config)?;
-
-        let overlay = &mut settings.settings.overlay;
-        overlay
-            .bootstrap
-            .bootnodes
-            .extend(bootnodes_of_spec(&*config.chain_spec).map_err(application)?);
-        overlay.validate().map_err(application)?;
-        if !nsn_base::host::has_ipv6() {
-            listen::use_ipv4(&mut settings.settings);
-        }
-
-        let http = settings.settings.http.clone();
-        let running =
-            start::start(config, chain, reputation, settings, live, protocol, is_temporary)?;
-        let handles = &running.handles;
-
-        // Several nodes on one machine are common on test chains.
-        let is_test_chain =
-            matches!(config.chain_spec.chain_type(), ChainType::Development | ChainType::Local);
-        if http.listen_addr.is_none() && !is_test_chain {
-            handles
-                .threads
-                .spawn(listen::watch_http_port(handles.http.clone(), chain.problems.clone()));
-        }
-
-        let network = rpc::network::Network::new(handles.clone(), &http, &*config.chain_spec);
-        let overlay = OverlayHandle::new(handles.clone());
-        let all_methods =
-            rpc::module(handles.clone(), overlay.clone(), network).map_err(application)?;
-        let safe_methods = rpc::deny_unsafe(&all_methods).map_err(application)?;
-        Ok(Services { running, reloader, overlay, all_methods, safe_methods })
-    }
+    let base_path = config.base_path.path();
+    let is_validator = config.role.is_authority();
+    let machine =
+        Machine::of_node(&base_path.join(ORIGIN_DIR), &base_path.join(CACHE_DIR), is_validator);
+    let explicit = settings.explicit_keys();
+    let mut started = settings.settings;
+    limits::apply(&mut started, &explicit, &machine, problems);
+    Ok((reloader, LiveSettings { written, started, explicit, machine }))
 }
 
 /// The running services. Dropping this drains and stops them.
@@ -173,15 +177,12 @@ impl Prepared {
 pub struct Services {
     running: Running,
     reloader: Reloader,
-    overlay: OverlayHandle,
-    all_methods: RpcModule<()>,
-    safe_methods: RpcModule<()>,
 }
 
 impl Services {
     /// The [JSON-RPC methods](rpc). The unsafe ones refuse each call, whatever `--rpc-methods` says.
     pub fn rpc(&self) -> RpcModule<()> {
-        self.safe_methods.clone()
+        self.running.overlay.rpc()
     }
 
     /// Like [`Self::rpc`], but the server decides which clients may call unsafe methods, by the extension
@@ -190,7 +191,7 @@ impl Services {
     /// The SDK's server does not check the `Origin` of a WebSocket. With it, each web page in a browser on the
     /// node's machine can call them too, and delete films.
     pub fn rpc_with_unsafe_methods(&self) -> RpcModule<()> {
-        self.all_methods.clone()
+        self.running.overlay.rpc_with_unsafe_methods()
     }
 
     /// Passes all methods of the node to the HTTP front. With the setting `http.json_rpc`, it offers a fixed
@@ -207,26 +208,19 @@ impl Services {
 
     /// Gossip, the directory and reputation, for the host's own services.
     pub fn overlay(&self) -> OverlayHandle {
-        self.overlay.clone()
+        OverlayHandle(self.running.overlay.handle())
     }
 
     /// The Tokio runtime of the services, for a watchdog.
     pub fn runtime(&self) -> tokio::runtime::Handle {
-        self.running.handles.threads.clone()
+        self.running.overlay.runtime()
     }
 
     /// Ties the services to the node: they drain when it stops, and with `--service-failure=exit` it stops when
     /// one of them fails. Call it after `sc_service::spawn_tasks`, so that JSON-RPC answers while they drain.
     pub fn attach(self, task_manager: &mut TaskManager) {
-        // An essential task stops the node when it returns.
-        let failure = self.running.fatal.cancelled_owned();
-        task_manager.spawn_essential_handle().spawn("nsn-services", None, failure);
-
-        // The reloader keeps the channel of the live settings open.
-        task_manager.keep_alive((self.running.guard, self.reloader));
+        // The reloader keeps the channel of the live settings open. What is added later is dropped first.
+        task_manager.keep_alive(self.reloader);
+        self.running.overlay.attach(task_manager);
     }
-}
-
-fn application(error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    Error::Application(Box::new(error))
 }

@@ -1,4 +1,6 @@
-//! A video distribution network for any Substrate node: overlay, relay, audits and their JSON-RPC.
+//! A video relay on the overlay of any Substrate node: storage, caches, audits and their JSON-RPC.
+//!
+//! It includes the overlay. For that alone, use [`nsn_overlay`].
 //!
 //! ```no_run
 //! # use nsn_primitives::{Block, Hash};
@@ -40,62 +42,36 @@
 //! ```
 //!
 //! The runtime needs the pallets `Reputation`, `Audits` and `Catalogue` under these names, at any indices, and
-//! their APIs ([`HostApi`]). `docs/library.md` is the guide, and `node/example` a whole chain.
+//! their APIs ([`HostApi`]). `docs/video-library.md` is the guide, and `node/example` a whole chain.
 //! [`Services::overlay`] gives your own services gossip, the directory and reputation.
 //!
 //! The chain never waits for the services. They run on a Tokio runtime of their own, each under a supervisor
 //! that restarts it after a panic or an error.
 
-mod address_schedule;
-mod announcements;
-mod announcer;
-mod application;
-mod application_keys;
+#![warn(clippy::too_many_lines)]
+
 mod audit;
-mod block_bootnodes;
-mod block_peers;
 mod catalogue;
 mod chain;
 pub mod config;
 mod directory;
-mod first_peers;
-mod handles;
 mod host;
-mod http;
-mod https_addr;
-mod https_ports;
-mod listen;
-mod live_settings;
 mod network;
-mod overlay;
-mod overlay_error;
-mod public_rpc;
+mod overlay_handle;
 mod publish;
 mod region;
-mod relay;
-mod reload;
-mod retired;
 pub mod rpc;
-mod runtime;
-mod sites;
+mod serving;
 mod start;
-mod substreams;
-mod supervisor;
-#[cfg(test)]
-mod test_view;
-mod wiring;
 
-pub use application::{
-    KeyProvider, OverlayHandle,
-    messages::{PublishOptions, ReadOptions, Subscription},
-};
 pub use chain::{HostApi, HostClient};
 pub use config::limits::available_memory;
 pub use config::{Args, EffectiveSettings};
 pub use host::{Host, Prepared, Services, prepare};
 pub use nsn_base::Problems;
+pub use nsn_overlay::{KeyProvider, PublishOptions, ReadOptions, Subscription};
 pub use nsn_p2p::gossip::Topic;
-pub use overlay_error::OverlayError;
+pub use overlay_handle::{OverlayError, OverlayHandle};
 
 /// The example of the manual's page on compatibility, which `cargo test --doc` compiles.
 #[cfg(doctest)]

@@ -155,7 +155,7 @@ mod tests {
             .map(|line| parse_line(line).unwrap_err().to_string());
         assert!(short.lines().count() < 110, "{short}");
         for help in [&short, &long] {
-            assert!(help.find("Video network:").unwrap() < help.find(SDK).unwrap(), "{help}");
+            assert!(help.find("Overlay and video:").unwrap() < help.find(SDK).unwrap(), "{help}");
         }
         assert!(COMMON.iter().all(|id| short.contains(&format!("--{}", id.replace('_', "-")))));
     }

@@ -14,7 +14,7 @@ use crate::chain_spec::EXECUTABLE;
 const INTRODUCTION: &str = include_str!("introduction.txt");
 
 /// Heading of the node's own options, which some commands accept too.
-const VIDEO_NETWORK: &str = "Video network";
+const OWN_OPTIONS: &str = "Overlay and video";
 
 /// Formats the page.
 pub(crate) fn to_markdown() -> String {
@@ -121,8 +121,8 @@ fn options(command: &Command) -> Vec<String> {
                 }
                 blocks.push(format!("`{path} --help` lists further options of the Polkadot SDK."));
             }
-            VIDEO_NETWORK if path != EXECUTABLE => {
-                blocks.push("The command also accepts the node's [options of the video network](#running-a-node).".to_owned());
+            OWN_OPTIONS if path != EXECUTABLE => {
+                blocks.push("The command also accepts the node's [options of the overlay and video](#running-a-node).".to_owned());
             }
             _ => blocks.push(table(heading, group.map(option_row))),
         }

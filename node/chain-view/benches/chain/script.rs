@@ -8,7 +8,7 @@ use std::{
 
 use futures::{StreamExt as _, channel::mpsc, stream::BoxStream};
 use nsn_chain_view::{BlockRef, Chain, Heads, Metrics, ReadError};
-use nsn_primitives::Hash;
+use nsn_types::Hash;
 use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerChange, PeerEarned, Scores};
 use prometheus_endpoint::{PrometheusError, Registry};
 use rand::{Rng as _, rngs::StdRng};

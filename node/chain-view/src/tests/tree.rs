@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, channel::mpsc, stream::BoxStream};
-use nsn_primitives::Hash;
+use nsn_types::Hash;
 use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerChange, PeerEarned, Scores};
 
 use super::super::{BlockRef, Chain, Heads, ReadError};

@@ -1,6 +1,8 @@
 //! Implements the auditor's view of the chain with the client, the keystore and the transaction
 //! pool.
 
+use std::sync::Arc;
+
 use nsn_primitives::{Hash, catalogue::State};
 use nsn_relay::{BlobId, ContentId};
 use pallet_audits_runtime_api::{Duty, Report};
@@ -13,7 +15,18 @@ use super::{
     driver::AuditChain,
     registered,
 };
-use crate::{catalogue::Catalogue, chain::ChainHandles, supervisor::BoxError};
+use crate::catalogue::Catalogue;
+use crate::chain::{Client, Pool};
+use nsn_overlay::extension::BoxError;
+
+/// The parts of the host that an auditor uses. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ChainHandles {
+    pub(crate) client: Arc<Client>,
+    pub(crate) pool: Arc<dyn Pool>,
+    pub(crate) keystore: sp_keystore::KeystorePtr,
+    pub(crate) sync: Arc<sc_network_sync::SyncingService<nsn_primitives::Block>>,
+}
 
 /// A full node as an [`AuditChain`].
 #[derive(Clone)]

@@ -26,7 +26,7 @@ use super::{
     plan::{Blob, Limits, Plan, Probe, ProbeResult, Step},
     window::{Outcome, Window, WindowAction},
 };
-use crate::supervisor::BoxError;
+use nsn_overlay::extension::BoxError;
 
 /// Access to the chain, for the auditor.
 pub(super) trait AuditChain: Send + Sync + 'static {

@@ -54,29 +54,36 @@ use std::{
 };
 
 use nsn_base::sync::lock;
+use nsn_chain_view::ChainView;
 use nsn_p2p::{
-    AddressPolicy,
-    gossip::{ContentAnnouncement, Topic},
+    AddressPolicy, Overlay, OverlayKey,
+    gossip::{ContentAnnouncement, Logs, Topic},
 };
-use nsn_relay::{BlobId, ContentId, client::probe::Prober};
+use nsn_primitives::Hash;
+use nsn_relay::{BlobId, ContentId, Relay, client::probe::Prober};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use chain::ChainHandles;
 pub(crate) use metrics::Metrics;
 
-use crate::{
-    chain::ChainHandles,
-    config::audit::Config,
-    handles::Handles,
-    supervisor::{BoxError, Policy, supervise_task},
-};
+use crate::config::audit::Config;
+use crate::{catalogue::Catalogue, directory::announcements::Announcements};
 use cache::AuditCache;
+use nsn_overlay::extension::{BoxError, Policy, ServiceSlot, supervise_task};
 
 /// Settings and dependencies from which the auditor is built at each start.
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) config: Config,
     pub(crate) chain: ChainHandles,
-    pub(crate) node: Handles,
+    pub(crate) own_key: OverlayKey,
+    pub(crate) genesis: Hash,
+    pub(crate) view: ChainView,
+    pub(crate) logs: Logs,
+    pub(crate) overlay: ServiceSlot<Overlay>,
+    pub(crate) relay: ServiceSlot<Relay>,
+    pub(crate) catalogue: Catalogue,
+    pub(crate) announcements: Announcements,
     /// Which addresses may be dialled.
     pub(crate) policy: AddressPolicy,
     /// File for the saved cache.
@@ -100,11 +107,14 @@ impl Service {
         cache: Arc<Mutex<AuditCache>>,
         shutdown: CancellationToken,
     ) -> Result<(), BoxError> {
-        let Self { config, chain, node, policy, file, metrics } = self;
-        let (prober, own_key) = (Prober::new(config.probe.clone())?, node.identity.key());
+        let Self { config, chain, own_key, policy, file, metrics, .. } = self;
+        let prober = Prober::new(config.probe.clone())?;
         let net = net::ProbeNetwork {
             config: config.clone(),
-            node: node.clone(),
+            own_key,
+            overlay: self.overlay,
+            relay: self.relay.clone(),
+            catalogue: self.catalogue.clone(),
             cache: cache.clone(),
             policy,
             prober: prober.clone(),
@@ -116,12 +126,12 @@ impl Service {
             slot: chain.client.block_time,
             chain: Arc::new(chain::NodeChain {
                 chain,
-                genesis: node.genesis,
-                catalogue: node.catalogue.clone(),
+                genesis: self.genesis,
+                catalogue: self.catalogue,
                 metrics: metrics.clone(),
             }),
             net,
-            heads: node.chain.heads(),
+            heads: self.view.heads(),
             cache: cache.clone(),
             file,
             own_key,
@@ -129,13 +139,13 @@ impl Service {
             state: driver::State::default(),
         };
         let recording =
-            own::record_own(node.announcements.own(), own_key, cache.clone(), |content| {
-                let relay = node.relay.current();
+            own::record_own(self.announcements.own(), own_key, cache.clone(), |content| {
+                let relay = self.relay.current();
                 async move { relay?.manifest(content).await }
             });
         let end = tokio::select! {
             end = driver.run(shutdown) => end,
-            () = listen(&node, &cache) => Ok(()),
+            () = listen(&self.logs, &self.view, &cache) => Ok(()),
             () = recording => Ok(()),
         };
         prober.close().await;
@@ -144,12 +154,12 @@ impl Service {
 }
 
 /// Records the announcements of all peers.
-async fn listen(node: &Handles, cache: &Mutex<AuditCache>) {
-    let mut video = node.logs.subscribe(Topic::Video);
+async fn listen(logs: &Logs, view: &ChainView, cache: &Mutex<AuditCache>) {
+    let mut video = logs.subscribe(Topic::Video);
     while let Some(message) = video.recv().await {
         // Other messages of the topic are live video.
         if let Ok(announcement) = ContentAnnouncement::from_bytes(&message.payload) {
-            let bound = node.chain.scores(&message.author_key).is_some();
+            let bound = view.scores(&message.author_key).is_some();
             let content = ContentId(BlobId(announcement.content_id));
             lock(cache).record_announcement(message.author_key, content, bound);
         }

@@ -16,6 +16,7 @@ use nsn_base::{
     clock::unix_ms,
     sync::lock,
 };
+use nsn_overlay::extension::ServiceSlot;
 use nsn_p2p::{
     AddressPolicy, OverlayKey,
     dht::Key,
@@ -39,7 +40,7 @@ use super::{
     plan::{Basis, Blob, Probe, ProbeResult},
     shortlist::Shortlist,
 };
-use crate::handles::Handles;
+use crate::catalogue::Catalogue;
 
 /// Maximum number of providers per lookup.
 const PROVIDERS: usize = 20;
@@ -54,7 +55,10 @@ const LINE_WITNESSES: usize = 4;
 #[derive(Clone)]
 pub(super) struct ProbeNetwork {
     pub(super) config: Config,
-    pub(super) node: Handles,
+    pub(super) own_key: OverlayKey,
+    pub(super) overlay: ServiceSlot<nsn_p2p::Overlay>,
+    pub(super) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(super) catalogue: Catalogue,
     pub(super) cache: Arc<Mutex<AuditCache>>,
     pub(super) policy: AddressPolicy,
     pub(super) prober: Prober,
@@ -72,7 +76,7 @@ impl AuditNetwork for ProbeNetwork {
     }
 
     async fn lookup(&self, blob: Blob) -> Option<Vec<OverlayKey>> {
-        let overlay = self.node.overlay.current()?;
+        let overlay = self.overlay.current()?;
         let key = match blob {
             Blob::Content(id) => Key::content(&BlobId::from(id).0),
             Blob::Shard { id, .. } => Key::shard(&BlobId::from(id).0),
@@ -144,7 +148,7 @@ impl AuditNetwork for ProbeNetwork {
     }
 
     async fn is_online(&self, subject: OverlayKey) -> bool {
-        let Some(overlay) = self.node.overlay.current() else { return false };
+        let Some(overlay) = self.overlay.current() else { return false };
         // Probes need QUIC, while the overlay also works over TCP alone.
         let lacks_quic = |nat: nat::Status| {
             nat.is_quic_filtered || nat.verdict.state == nat::ReachabilityState::UdpBlocked
@@ -226,8 +230,8 @@ impl ProbeNetwork {
         if let Some(known) = lock(&self.cache).manifest(content) {
             return Some(known);
         }
-        let registered = self.node.catalogue.registration(content).await.ok()??;
-        let nodes = self.node.catalogue.nodes();
+        let registered = self.catalogue.registration(content).await.ok()??;
+        let nodes = self.catalogue.nodes();
         let mut holders =
             nodes.view.placement.nodes_of(registered.number, registered.copies.into());
         // Otherwise a dead one would be waited for in each window.
@@ -247,7 +251,7 @@ impl ProbeNetwork {
     /// Whether an unreachable relay says that it serves nothing now. A relay does that when it is drained
     /// or out of traffic, and its provider records outlast that.
     async fn has_withdrawn(&self, key: OverlayKey, peer: &Peer) -> bool {
-        let Some(overlay) = self.node.overlay.current() else { return false };
+        let Some(overlay) = self.overlay.current() else { return false };
         let answer =
             timeout(self.refresh_timeout(), overlay.peers.fresh_service_record(peer.id)).await;
         let endpoint = match answer {
@@ -270,12 +274,12 @@ impl ProbeNetwork {
         content: ContentId,
         failing: &mut Vec<u32>,
     ) -> bool {
-        let registered = match self.node.catalogue.registration(content).await {
+        let registered = match self.catalogue.registration(content).await {
             // The subject may have deleted a content that has ended meanwhile.
             Ok(Some(registered)) if registered.state == State::Active => registered,
             _ => return false,
         };
-        let (nodes, subject) = (self.node.catalogue.nodes(), probe.subject.binding);
+        let (nodes, subject) = (self.catalogue.nodes(), probe.subject.binding);
         let (others, needed) =
             witnesses(&nodes.view.placement, subject, registered.number, registered.copies);
         let bytes = registered.bytes;
@@ -328,7 +332,7 @@ impl ProbeNetwork {
     /// # Errors
     /// [`ProbeResult::NoAddress`], or [`ProbeResult::NotAsked`] if this node could not look for it.
     async fn endpoint(&self, key: OverlayKey) -> Result<ShardEndpoint, ProbeResult> {
-        if key == self.node.identity.key() {
+        if key == self.own_key {
             return self.own_endpoint().ok_or(ProbeResult::NoAddress);
         }
         let last_known = lock(&self.cache).endpoint(&key);
@@ -338,7 +342,7 @@ impl ProbeNetwork {
         }
         let is_usable = |endpoint: &ShardEndpoint| endpoint.is_usable(now_ms);
         let last_known = last_known.filter(is_usable);
-        let (Some(overlay), Some(peer)) = (self.node.overlay.current(), peer_id_of(&key)) else {
+        let (Some(overlay), Some(peer)) = (self.overlay.current(), peer_id_of(&key)) else {
             return last_known.ok_or(ProbeResult::NotAsked);
         };
         let within =
@@ -362,7 +366,7 @@ impl ProbeNetwork {
 
     /// Lets the next probe ask for a new service record: a node may return with another address.
     fn expire_endpoint(&self, key: OverlayKey, peer: PeerId) {
-        if let Some(overlay) = self.node.overlay.current() {
+        if let Some(overlay) = self.overlay.current() {
             overlay.peers.report_unresponsive(peer);
         }
         let mut cache = lock(&self.cache);
@@ -373,7 +377,7 @@ impl ProbeNetwork {
 
     /// Where this node listens. Many routers do not let it reach its own public address.
     fn own_endpoint(&self) -> Option<ShardEndpoint> {
-        let mut addr = self.node.relay.current()?.local_addr()?;
+        let mut addr = self.relay.current()?.local_addr()?;
         if addr.ip().is_unspecified() {
             addr.set_ip(if addr.is_ipv4() {
                 Ipv4Addr::LOCALHOST.into()

@@ -7,9 +7,9 @@ use prometheus_endpoint::Registry;
 use super::*;
 use crate::{
     chain::mock::{BLOCK_MS, MockChain},
-    supervisor::ServiceSlot,
-    test_view::view_of,
+    chain::test_view::view_of,
 };
+use nsn_overlay::extension::ServiceSlot;
 
 const SECRET: [u8; 32] = [5; 32];
 const CONTENT: ContentId = ContentId(BlobId([7; 32]));

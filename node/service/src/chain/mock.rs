@@ -143,7 +143,8 @@ impl Chain for MockChain {
 
     fn storage(&self, at: Hash, key: &[u8]) -> Option<Vec<u8>> {
         let state = self.state(at).ok()?;
-        let time = (key == storage::value_key("Timestamp", "Now")).then(|| state.time_ms.encode());
+        let time = (key == nsn_overlay::extension::value_key("Timestamp", "Now"))
+            .then(|| state.time_ms.encode());
         time.or_else(|| state.storage.get(key).cloned())
     }
 

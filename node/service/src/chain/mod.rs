@@ -5,6 +5,8 @@ mod adapter;
 #[cfg(test)]
 pub(crate) mod mock;
 pub(crate) mod storage;
+#[cfg(test)]
+pub(crate) mod test_view;
 pub(crate) mod time;
 
 use std::{
@@ -13,7 +15,7 @@ use std::{
 };
 
 use futures::{future::BoxFuture, stream::BoxStream};
-use nsn_base::{Problems, sync::lock};
+use nsn_base::sync::lock;
 use nsn_chain_view::{BlockRef, finalized, readable_block, unfinalized_at_depth};
 use nsn_metadata::{Event, Metadata};
 use nsn_primitives::{
@@ -32,21 +34,6 @@ pub use adapter::{HostApi, HostClient};
 
 /// Depth from which the SDK's database cannot revert a block, finalised or not.
 pub(crate) const CANONICALIZATION_DELAY: u32 = 4_096;
-
-/// The parts of a running chain. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct ChainHandles {
-    pub(crate) client: Arc<Client>,
-    pub(crate) pool: Arc<dyn Pool>,
-    pub(crate) keystore: sp_keystore::KeystorePtr,
-    /// The block network.
-    pub(crate) network: Arc<dyn sc_network::service::traits::NetworkService>,
-    pub(crate) sync: Arc<sc_network_sync::SyncingService<Block>>,
-    /// The validators that do not vote; `None` while the host cannot see the votes.
-    pub(crate) silent_validators: tokio::sync::watch::Receiver<Option<Vec<AccountId>>>,
-    /// The node's list of lasting problems.
-    pub(crate) problems: Problems,
-}
 
 /// The blocks of a chain, their states and their runtime APIs. Reads block the thread.
 pub(crate) trait Chain: Send + Sync {

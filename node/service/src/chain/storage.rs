@@ -2,10 +2,11 @@
 //! pallets. Each function returns `None` if there is no such value, or the state is missing.
 
 use codec::Decode;
+use nsn_overlay::extension::{map_key, value_key};
 use nsn_p2p::OverlayKey;
 use nsn_primitives::{AccountId, Hash};
 use pallet_reputation_runtime_api::Earned;
-use sp_io::hashing::{blake2_128, twox_64, twox_128};
+use sp_io::hashing::twox_64;
 
 use super::Client;
 
@@ -80,17 +81,8 @@ pub(super) fn events_key() -> Vec<u8> {
     value_key("System", "Events")
 }
 
-pub(super) fn value_key(pallet: &str, item: &str) -> Vec<u8> {
-    [twox_128(pallet.as_bytes()), twox_128(item.as_bytes())].concat()
-}
-
 fn reputation_key(map: &str, entry: &[u8]) -> Vec<u8> {
     map_key("Reputation", map, entry)
-}
-
-/// The key of an entry in a map with the hasher `Blake2_128Concat`.
-fn map_key(pallet: &str, map: &str, entry: &[u8]) -> Vec<u8> {
-    [value_key(pallet, map).as_slice(), &blake2_128(entry), entry].concat()
 }
 
 fn read<T: Decode>(client: &Client, at: Hash, key: &[u8]) -> Option<T> {

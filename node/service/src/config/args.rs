@@ -7,13 +7,13 @@ use nsn_base::{input::parse_multiaddr, region::Region};
 
 use super::{PanicInjection, ServiceFailure, parse_fault, parse_size};
 
-/// Options of the video network. An option overrides the same setting in the `--nsn-config` file.
+/// Options of the overlay and the video relay. An option overrides the same setting in the `--nsn-config` file.
 #[derive(Clone, Debug, Default, clap::Args)]
 // The default is the name of the type, which a host may use too.
 #[group(id = "video")]
-#[command(next_help_heading = "Video network")]
+#[command(next_help_heading = "Overlay and video")]
 pub struct Args {
-    /// TOML file with the settings of the video network.
+    /// TOML file with the settings of the overlay and the video relay.
     ///
     /// `nsn-node config --all` prints all of them.
     #[arg(long, value_name = "FILE")]
@@ -27,7 +27,7 @@ pub struct Args {
     #[arg(long)]
     pub relay: bool,
 
-    /// Run only the chain, without the overlay (the peer-to-peer network for video).
+    /// Run only the chain, without the overlay (the peer-to-peer network for gossip and the directory).
     ///
     /// Cannot be combined with --relay or --super-node.
     #[arg(long, conflicts_with_all = ["super_node", "relay"])]
@@ -75,7 +75,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     pub region: Option<Region>,
 
-    /// What to do when a service of the video network fails [default: degrade].
+    /// What to do when an off-chain service fails [default: degrade].
     #[arg(long, value_enum, value_name = "WHAT", hide_short_help = true)]
     pub service_failure: Option<ServiceFailure>,
 

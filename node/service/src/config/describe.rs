@@ -44,7 +44,8 @@ pub(super) fn to_toml_with(
     let mut blocks = Vec::new();
     for mut table in tables(settings)? {
         table.settings.retain(|setting| all || is_needed(&setting.path) || !setting.is_default);
-        let retired = crate::retired::settings().filter(|(path, ..)| all && *path == table.path);
+        let retired =
+            crate::config::retired::settings().filter(|(path, ..)| all && *path == table.path);
         let retired: String = retired.map(|(_, key, value)| format!("{key} = {value}\n")).collect();
         if table.settings.is_empty() && retired.is_empty() {
             continue;
@@ -85,7 +86,7 @@ pub fn to_markdown(for_experts: bool) -> Result<String, Error> {
         }
         text += &format!("\n| setting | description |\n| --- | --- |\n{rows}");
     }
-    text.extend(for_experts.then(crate::retired::to_markdown));
+    text.extend(for_experts.then(crate::config::retired::to_markdown));
     Ok(text)
 }
 
@@ -134,6 +135,20 @@ mod tests {
             let is_type = code.any(|code| code.starts_with(char::is_uppercase));
             assert!(!is_link && !is_type, "{path} contains a link or type name: {description}");
         }
+    }
+
+    /// Each setting is a promise, so a new value is a constant until an operator needs it.
+    #[test]
+    fn number_of_expert_settings_does_not_rise() {
+        const EXPERT_SETTINGS: usize = 352;
+        let tables = tables(&Settings::default()).unwrap();
+        let settings = tables.iter().flat_map(|table| &table.settings);
+        let count = settings.filter(|setting| is_expert(&setting.path)).count();
+        assert!(
+            count <= EXPERT_SETTINGS,
+            "there are {count} expert settings: make the new one a constant"
+        );
+        assert_eq!(count, EXPERT_SETTINGS, "lower EXPERT_SETTINGS");
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path) -> Result<SettingsFile, Error> {
     let settings = text_file::decode(&bytes).map_err(|error| error.to_string()).and_then(|text| {
         let text = sizes_to_numbers(text);
         let settings = DeTable::parse(&text).and_then(|mut file| {
-            let retired = crate::retired::remove_settings(file.get_mut()).join(", ");
+            let retired = crate::config::retired::remove_settings(file.get_mut()).join(", ");
             if !retired.is_empty() {
                 // The log has not started yet.
                 let _ = writeln!(

@@ -8,7 +8,7 @@ use nsn_testnet::Node;
 use pallet_reputation_runtime_api::Scores;
 
 use super::*;
-use crate::test_view::view_of;
+use crate::chain::test_view::view_of;
 
 impl Directory {
     pub(crate) fn with_defaults(overlay: ServiceSlot<Overlay>, chain: ChainView) -> Self {

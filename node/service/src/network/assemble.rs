@@ -24,13 +24,13 @@ impl Service {
     ) -> Overview {
         let roster = &known.roster;
         let made_ms = unix_ms();
-        let storage = self.node.catalogue.nodes().list;
+        let storage = self.catalogue.nodes().list;
         let storage: HashMap<_, _> = storage.iter().map(|node| (node.key, node)).collect();
         let node =
             |it: &Member| self.describe(it, storage.get(&it.key).copied(), known, block, made_ms);
         let nodes: Vec<Node> = roster.members.iter().map(node).collect();
 
-        let silent = self.chain.silent_validators.borrow().clone();
+        let silent = self.silent_validators.borrow().clone();
         let validators = roster.version.validators.iter();
         Overview {
             chain: self.chain_name.clone(),
@@ -50,7 +50,7 @@ impl Service {
             accounts: self.accounts(known, block),
             missing_copies,
             ending_rent: self.ending_rent(block).unwrap_or_default(),
-            halt: halt(&self.chain.client, made_ms),
+            halt: halt(&self.client, made_ms),
         }
     }
 
@@ -62,7 +62,7 @@ impl Service {
         nodes: &[Node],
         silent: &[AccountId],
     ) -> usize {
-        let client = &self.chain.client;
+        let client = &self.client;
         let info = client.headers().info();
         let validators = &known.roster.version.validators;
 
@@ -103,7 +103,7 @@ impl Service {
         ];
 
         let answered = known.survey.state(member);
-        let state = match self.node.chain.scores(&member.key) {
+        let state = match self.view.scores(&member.key) {
             Some(scores) if scores.graylisted() => State::Graylisted,
             _ if is_paused => State::Paused,
             _ => answered,
@@ -127,18 +127,17 @@ impl Service {
             is_outbound_only: observed.is_some_and(|it| it.is_outbound_only()),
             is_https_closed: observed.is_some_and(|it| it.is_https_closed()),
             is_removed: answered.is_down()
-                && storage::is_unbinding(&self.chain.client, block.hash, &member.key),
+                && storage::is_unbinding(&self.client, block.hash, &member.key),
         }
     }
 
     fn accounts(&self, known: &Knowledge, block: BlockRef) -> BTreeMap<String, Account> {
-        let view = &self.node.chain.snapshot().finalized;
+        let view = &self.view.snapshot().finalized;
         let members = known.roster.members.iter();
         let in_memory: HashMap<_, _> =
             members.filter_map(|it| Some((&it.account, view.scores(&it.key)?))).collect();
         let from_state = |account: &AccountId| {
-            storage::scores_of(&self.chain.client, block.hash, account)
-                .map(|it| it.scores_on(view.day))
+            storage::scores_of(&self.client, block.hash, account).map(|it| it.scores_on(view.day))
         };
 
         let describe = |(account, address): (&AccountId, &String)| {

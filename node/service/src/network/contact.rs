@@ -3,6 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use libp2p::PeerId;
+use nsn_overlay::extension::ServiceSlot;
+use nsn_p2p::Overlay;
+use nsn_relay::Relay;
 use nsn_relay::{
     ContentId,
     gateway::Gateway,
@@ -14,7 +17,7 @@ use nsn_relay::{
 };
 use tokio::sync::OnceCell;
 
-use crate::{directory::Directory, handles::Handles, substreams::Substreams};
+use crate::{directory::Directory, serving::substreams::Substreams};
 
 /// Time for each request, with the time to dial the node.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,18 +38,29 @@ pub(super) struct PeerLink {
     quic: OnceCell<Option<Link>>,
 }
 
-impl Contact {
+/// Gives the way to any node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Contacts {
+    pub(crate) local: PeerId,
+    pub(crate) relay: ServiceSlot<Relay>,
+    pub(crate) overlay: ServiceSlot<Overlay>,
+    pub(crate) directory: Directory,
+}
+
+impl Contacts {
     /// `None` for this node while its shard service does not run.
-    pub(super) fn new(node: &Handles, peer: PeerId) -> Option<Self> {
-        if peer == node.identity.peer_id() {
-            return node.relay.current()?.gateway().borrow().clone().map(Self::Own);
+    pub(super) fn of(&self, peer: PeerId) -> Option<Contact> {
+        if peer == self.local {
+            return self.relay.current()?.gateway().borrow().clone().map(Contact::Own);
         }
 
-        let overlay = Link::over(Arc::new(Substreams::new(node.overlay.clone())), peer, TIMEOUT);
-        let directory = node.directory.clone();
-        Some(Self::Other(Box::new(PeerLink { peer, directory, overlay, quic: OnceCell::new() })))
+        let overlay = Link::over(Arc::new(Substreams::new(self.overlay.clone())), peer, TIMEOUT);
+        let directory = self.directory.clone();
+        Some(Contact::Other(Box::new(PeerLink { peer, directory, overlay, quic: OnceCell::new() })))
     }
+}
 
+impl Contact {
     /// See [`wire::kept`].
     pub(super) async fn kept(&self, ids: &[ContentId]) -> Option<Vec<u8>> {
         match self {

@@ -27,14 +27,14 @@ const MAX_LISTED: usize = 20;
 impl Service {
     /// Gives the census the storage nodes, and what the survey has found about them.
     pub(super) fn update_situation(&self, known: &Knowledge, census: &Census) {
-        let nodes = self.node.catalogue.nodes();
+        let nodes = self.catalogue.nodes();
         if nodes.block == BlockRef::NONE {
             return;
         }
 
         // A node that was down before a restart stays so until it is asked. Otherwise all rows would change twice.
         let saved =
-            || self.node.catalogue.index.read_now(|view| view.get(&Table::Judged.key(&[]))).ok()?;
+            || self.catalogue.index.read_now(|view| view.get(&Table::Judged.key(&[]))).ok()?;
         let last = census.situation.borrow().as_ref().map(|it| it.conditions.clone());
         let last: Conditions = last.or_else(saved).unwrap_or_default();
 
@@ -72,7 +72,7 @@ impl Service {
     }
 
     pub(super) fn missing_copies(&self, census: &Census) -> MissingCopies {
-        let index = &self.node.catalogue.index;
+        let index = &self.catalogue.index;
         let situation = census.situation.borrow().clone();
         if situation.as_ref().is_some_and(|it| it.nodes.summary.next_number == 0) {
             return MissingCopies::default();
@@ -103,8 +103,8 @@ impl Service {
     }
 
     pub(super) fn ending_rent(&self, block: BlockRef) -> Result<EndingRent, Error> {
-        let week = self.node.catalogue.nodes().summary.week;
-        let calendar = Calendar::new(&self.chain.client);
+        let week = self.catalogue.nodes().summary.week;
+        let calendar = Calendar::new(&self.client);
         let film = |Row { content, .. }| EndingFilm {
             content_id: BlobId(content.id).to_string(),
             title: text(&content.title),
@@ -112,7 +112,7 @@ impl Service {
             ends_ms: calendar.time(content.ends),
         };
 
-        self.node.catalogue.index.read_now(|view| {
+        self.catalogue.index.read_now(|view| {
             let count =
                 view.count_ending(block.number.saturating_add(week.saturating_mul(WARNING_WEEKS)))?;
             let first = view.first_ending(MAX_LISTED.min(count as usize))?;

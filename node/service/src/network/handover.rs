@@ -22,13 +22,14 @@ use nsn_relay::{
     placement::plan::NEXT_IN_LINE,
     wire::{StoredFilm, StoredPage, WHOLE},
 };
+use std::sync::Arc;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::contact::{Contact, TIMEOUT};
+use super::contact::{Contacts, TIMEOUT};
 use crate::{
-    catalogue::{ReadError, text},
-    chain::storage,
-    handles::Handles,
+    catalogue::{Catalogue, ReadError, text},
+    chain::{Client, storage},
 };
 
 /// Time for the answers of all other nodes. A call over HTTPS has 25 s in all.
@@ -64,9 +65,20 @@ struct Film {
     registration: Option<Content<AccountId>>,
 }
 
+/// What the check of a handover reads and asks. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Handovers {
+    pub(crate) contacts: Contacts,
+    pub(crate) client: Arc<Client>,
+    pub(crate) catalogue: Catalogue,
+    pub(crate) overview: watch::Receiver<Arc<nsn_overview::Overview>>,
+    /// Whether this node is a super-node, serving or not.
+    pub(crate) has_origin: bool,
+}
+
 /// Those of a page of the node's films of which no staying node has a whole copy.
 pub(crate) async fn handover(
-    node: &Handles,
+    node: &Handovers,
     peer: PeerId,
     after: Option<ContentId>,
 ) -> Result<HandoverPage, HandoverError> {
@@ -87,16 +99,16 @@ pub(crate) async fn handover(
     Ok(HandoverPage { films: films.into_iter().map(describe).collect(), next })
 }
 
-fn is_unbinding(node: &Handles, peer: PeerId) -> bool {
+fn is_unbinding(node: &Handovers, peer: PeerId) -> bool {
     let best = node.client.headers().info().best_hash;
     key_of(&peer).is_some_and(|key| storage::is_unbinding(&node.client, best, &key))
 }
 
 /// Whether a node may have an origin. One whose shard service is down names no roles, so its mark in identify counts.
 /// Earlier versions have no mark, so their earlier roles count too.
-async fn may_store(node: &Handles, peer: PeerId) -> bool {
-    let mut mark = (peer == node.identity.peer_id()).then_some(node.has_origin);
-    if let Some(overlay) = node.overlay.current() {
+async fn may_store(node: &Handovers, peer: PeerId) -> bool {
+    let mut mark = (peer == node.contacts.local).then_some(node.has_origin);
+    if let Some(overlay) = node.contacts.overlay.current() {
         if let Ok(Ok(record)) = timeout(TIMEOUT, overlay.peers.fresh_service_record(peer)).await {
             return record.roles.super_node;
         }
@@ -130,9 +142,9 @@ async fn is_marked(overlay: &Overlay, peer: PeerId) -> Option<bool> {
 }
 
 /// Asks a node for its films until it answers.
-async fn list(node: &Handles, peer: PeerId, after: Option<ContentId>) -> StoredPage {
+async fn list(node: &Handovers, peer: PeerId, after: Option<ContentId>) -> StoredPage {
     loop {
-        if let Some(contact) = Contact::new(node, peer)
+        if let Some(contact) = node.contacts.of(peer)
             && let Some(page) = contact.stored(after).await
         {
             return page;
@@ -142,7 +154,7 @@ async fn list(node: &Handles, peer: PeerId, after: Option<ContentId>) -> StoredP
 }
 
 /// The films that were published there, or are paid for.
-async fn needed_films(node: &Handles, stored: Vec<StoredFilm>) -> Result<Vec<Film>, ReadError> {
+async fn needed_films(node: &Handovers, stored: Vec<StoredFilm>) -> Result<Vec<Film>, ReadError> {
     let registrations = node.catalogue.latest(stored.iter().map(|it| it.id).collect()).await?;
     let active = registrations.into_iter().filter(|it| it.state == State::Active);
     let mut active: HashMap<_, _> = active.map(|it| (ContentId(BlobId(it.id)), it)).collect();
@@ -153,7 +165,7 @@ async fn needed_films(node: &Handles, stored: Vec<StoredFilm>) -> Result<Vec<Fil
 }
 
 /// The ids of those films that a staying node has whole.
-async fn kept_elsewhere(node: &Handles, films: &[Film]) -> HashSet<ContentId> {
+async fn kept_elsewhere(node: &Handovers, films: &[Film]) -> HashSet<ContentId> {
     let asking = questions(node, films).into_iter().map(|(peer, films)| kept_at(node, peer, films));
     let mut answers = stream::iter(Vec::from_iter(asking)).buffer_unordered(PARALLEL);
 
@@ -171,7 +183,7 @@ async fn kept_elsewhere(node: &Handles, films: &[Film]) -> HashSet<ContentId> {
 }
 
 /// The films that each staying node is asked about.
-fn questions<'a>(node: &Handles, films: &'a [Film]) -> BTreeMap<PeerId, Vec<&'a Film>> {
+fn questions<'a>(node: &Handovers, films: &'a [Film]) -> BTreeMap<PeerId, Vec<&'a Film>> {
     let nodes = node.catalogue.nodes();
     let mut questions = BTreeMap::<_, Vec<_>>::new();
     for film in films {
@@ -193,7 +205,7 @@ fn questions<'a>(node: &Handles, films: &'a [Film]) -> BTreeMap<PeerId, Vec<&'a 
 }
 
 /// The nodes at which an operator may have published a film again: first those that are no storage nodes.
-fn super_nodes(node: &Handles) -> Vec<PeerId> {
+fn super_nodes(node: &Handovers) -> Vec<PeerId> {
     let overview = node.overview.borrow();
     let with_role = |role| overview.nodes.iter().filter(move |it| it.roles.contains(&role));
     let all = with_role(Role::SuperNode).chain(with_role(Role::Storage));
@@ -202,8 +214,8 @@ fn super_nodes(node: &Handles) -> Vec<PeerId> {
 }
 
 /// The ids of those films that a node has whole, and will keep.
-async fn kept_at(node: &Handles, peer: PeerId, films: Vec<&Film>) -> Option<Vec<ContentId>> {
-    let contact = Contact::new(node, peer)?;
+async fn kept_at(node: &Handovers, peer: PeerId, films: Vec<&Film>) -> Option<Vec<ContentId>> {
+    let contact = node.contacts.of(peer)?;
     let ids = |films: &[&Film]| Vec::from_iter(films.iter().map(|film| film.stored.id));
     let shares = contact.kept(&ids(&films)).await?;
     let whole = films.into_iter().zip(shares).filter(|(_, share)| *share == WHOLE);

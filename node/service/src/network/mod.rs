@@ -31,16 +31,18 @@ use std::{
 
 use libp2p::PeerId;
 use nsn_base::{
-    AddressPolicy,
+    AddressPolicy, Problems,
     clock::{tick, unix_ms},
     json_file,
 };
+use nsn_chain_view::ChainView;
 use nsn_overview::Overview;
 use nsn_p2p::{
-    Overlay,
+    Overlay, OverlayKey,
     peers::{ServiceError, ServiceRecord},
 };
-use nsn_primitives::Hash;
+use nsn_primitives::{AccountId, Block, Hash};
+use sc_network_sync::SyncingService;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
@@ -55,8 +57,13 @@ use self::{
     roster::Roster,
     survey::{OpenPorts, Survey},
 };
-pub(crate) use self::{handover::handover, report::Metrics};
-use crate::{chain::ChainHandles, handles::Handles, supervisor::BoxError};
+pub(crate) use self::{
+    contact::Contacts,
+    handover::{Handovers, handover},
+    report::Metrics,
+};
+use crate::{catalogue::Catalogue, chain::Client, config::Settings};
+use nsn_overlay::extension::BoxError;
 
 /// Interval at which the overview is made.
 const TICK: Duration = Duration::from_secs(2);
@@ -72,8 +79,17 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Settings and dependencies.
 pub(crate) struct Service {
-    pub(crate) node: Handles,
-    pub(crate) chain: ChainHandles,
+    pub(crate) own_key: OverlayKey,
+    pub(crate) genesis: Hash,
+    pub(crate) client: Arc<Client>,
+    pub(crate) sync: Arc<SyncingService<Block>>,
+    /// The validators that do not vote; `None` while the host cannot see the votes.
+    pub(crate) silent_validators: watch::Receiver<Option<Vec<AccountId>>>,
+    pub(crate) view: ChainView,
+    pub(crate) catalogue: Catalogue,
+    pub(crate) contacts: Contacts,
+    pub(crate) settings: watch::Receiver<Settings>,
+    pub(crate) problems: Problems,
     pub(crate) chain_name: String,
     pub(crate) is_validator: bool,
     /// The setting `survey_every`.
@@ -129,7 +145,11 @@ async fn ask(
 impl Service {
     /// Runs until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
-        let census = Arc::new(Census::new(self.node.clone()));
+        let census = Arc::new(Census::new(
+            self.catalogue.clone(),
+            self.contacts.clone(),
+            self.client.block_time,
+        ));
         tokio::select! {
             end = self.keep_overview(&census, stop) => end,
             () = census.run() => Ok(()),
@@ -142,8 +162,8 @@ impl Service {
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
         let mut known: Knowledge = json_file::load(self.file.clone()).await;
-        if known.genesis != self.node.genesis {
-            known = Knowledge { genesis: self.node.genesis, ..Knowledge::default() };
+        if known.genesis != self.genesis {
+            known = Knowledge { genesis: self.genesis, ..Knowledge::default() };
         }
 
         let mut requests = JoinSet::new();
@@ -183,22 +203,21 @@ impl Service {
     /// Asks the nodes that are due, and collects answers for one tick.
     async fn survey(&self, known: &mut Knowledge, requests: &mut JoinSet<Answer>) {
         let Knowledge { survey, roster, .. } = known;
-        if let Some(overlay) = self.node.overlay.current() {
+        if let Some(overlay) = self.contacts.overlay.current() {
             for peer in survey.take_due(&roster.members, self.survey_every, Instant::now()) {
                 let needs_check = survey.take_inbound_check(peer, Instant::now());
                 // Many NATs lead no connection back to its own machine, and local chains have made-up names.
-                let is_testable =
-                    peer != self.node.identity.peer_id() && self.policy != AddressPolicy::Any;
+                let is_testable = peer != self.contacts.local && self.policy != AddressPolicy::Any;
                 let https_policy = is_testable.then_some(self.policy);
                 requests.spawn(ask(overlay.clone(), peer, needs_check, https_policy));
             }
         }
 
-        let (peers, ()) = tokio::join!(timeout(TICK, self.chain.sync.peers_info()), tick(TICK));
+        let (peers, ()) = tokio::join!(timeout(TICK, self.sync.peers_info()), tick(TICK));
         for (peer, info) in peers.ok().and_then(Result::ok).unwrap_or_default() {
             survey.set_authority(&peer.to_base58(), info.roles.is_authority());
         }
-        survey.set_authority(&self.node.identity.peer_id().to_base58(), self.is_validator);
+        survey.set_authority(&self.contacts.local.to_base58(), self.is_validator);
         while let Some(Ok(Answer { peer, record, ports })) = requests.try_join_next() {
             survey.on_answer(peer, record, unix_ms());
             survey.on_inbound_check(peer, ports);
@@ -207,21 +226,21 @@ impl Service {
 
     /// Reads the chain, and publishes a new overview. Blocks the thread.
     fn update(&self, known: &mut Knowledge, census: &Census) {
-        let block = crate::chain::settled(&self.chain.client);
+        let block = crate::chain::settled(&self.client);
         let Knowledge { roster, history, survey, .. } = known;
         // The settings were checked when they were read.
-        let partners = self.node.settings.written.borrow().partner_accounts().unwrap_or_default();
-        if roster.refresh(&self.node, block.hash, partners.as_deref()) {
+        let partners = self.settings.borrow().partner_accounts().unwrap_or_default();
+        if roster.refresh(&self.client, &self.view, self.own_key, block.hash, partners.as_deref()) {
             let ids: BTreeSet<&str> = roster.members.iter().map(|it| &*it.peer_id).collect();
             survey.retain(&ids);
             history.retain(&ids, roster);
         }
-        history.advance(&self.chain.client, block, roster, unix_ms());
+        history.advance(&self.client, block, roster, unix_ms());
 
         self.update_situation(known, census);
 
         let overview = self.assemble(known, block, self.missing_copies(census));
-        report::report(&overview, &self.node.problems, &self.metrics);
+        report::report(&overview, &self.problems, &self.metrics);
         self.overview.send_replace(Arc::new(overview));
     }
 

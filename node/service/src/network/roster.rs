@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use libp2p::PeerId;
+use nsn_chain_view::ChainView;
 use nsn_p2p::{OverlayKey, identity::peer_id_of};
 use nsn_primitives::{AccountId, Hash};
 
-use crate::{
-    chain::{Client, storage},
-    handles::Handles,
-};
+use crate::chain::{Client, storage};
 
 /// Maximum number of nodes beside this one and its partners. Of more, it lists a fixed sample.
 const MAX_NODES: usize = 4096;
@@ -56,11 +54,12 @@ impl Roster {
     /// Reads it again if it has changed, and returns whether it has. Blocks the thread.
     pub(super) fn refresh(
         &mut self,
-        node: &Handles,
+        client: &Client,
+        view: &ChainView,
+        own_key: OverlayKey,
         at: Hash,
         partners: Option<&[AccountId]>,
     ) -> bool {
-        let client = &*node.client;
         let validators = storage::validators(client, at);
         // There is no state during a warp sync.
         let Some(validators) = validators else { return false };
@@ -68,13 +67,13 @@ impl Roster {
         let version = Version {
             next_index,
             partners: partners.map(<[_]>::to_vec),
-            bound: node.chain.snapshot().finalized.bound(),
+            bound: view.snapshot().finalized.bound(),
             validators,
         };
         if version == self.version {
             return false;
         }
-        let Some(members) = read_members(client, at, node.identity.key(), partners) else {
+        let Some(members) = read_members(client, at, own_key, partners) else {
             return false;
         };
 

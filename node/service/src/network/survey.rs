@@ -12,7 +12,7 @@ use nsn_p2p::peers::{ServiceError, ServiceRecord};
 use serde::{Deserialize, Serialize};
 
 use super::roster::{Member, Relation};
-use crate::https_addr;
+use crate::directory::https_addr;
 
 /// Interval for partners, and until a first failure is confirmed.
 const SHORT_INTERVAL: Duration = Duration::from_secs(10);

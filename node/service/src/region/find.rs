@@ -26,7 +26,8 @@ use nsn_p2p::{
 use pallet_reputation_runtime_api::Scores;
 use tokio::sync::Semaphore;
 
-use crate::{directory::record_within, https_addr, supervisor::ServiceSlot};
+use crate::{directory::https_addr, directory::record_within};
+use nsn_overlay::extension::ServiceSlot;
 
 /// Maximum number of relays whose service record is requested in one search, and at a time.
 const MAX_ASKED: usize = 32;
@@ -350,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn search_results_are_cached_and_empty_ones_briefly() {
-        use crate::test_view::view_of;
+        use crate::chain::test_view::view_of;
         let chain = view_of(identity(1).key(), Scores::default(), Scores::default());
         let finder = Finder::new(ServiceSlot::empty(), chain, AddressPolicy::Any);
         let now = Instant::now();

@@ -9,13 +9,15 @@
 //! service record decides. Overlay keys are free, so only relays that are bound to an account
 //! count.
 
+pub(crate) mod announcer;
 pub(crate) mod find;
+pub(crate) mod membership;
 
 use nsn_p2p::peers::Region;
 use nsn_relay::Relay;
 use tokio::sync::watch;
 
-use crate::supervisor::{ServiceSlot, next_change};
+use nsn_overlay::extension::{ServiceSlot, next_change};
 
 pub(crate) use find::Finder;
 

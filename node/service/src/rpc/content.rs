@@ -11,6 +11,7 @@ use jsonrpsee::{
     types::{ErrorObject, ErrorObjectOwned},
 };
 use nsn_base::input::parse_hex;
+use nsn_overlay::extension::{Accounts, Document, ServiceSlot, documented, overlay_down};
 use nsn_p2p::identity::key_of;
 use nsn_primitives::{
     AccountId,
@@ -25,11 +26,16 @@ use nsn_relay::{ContentId, Progress, content::publish::PublishError};
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::registrations::{publisher_page, storage_node};
-use super::{bad_argument, failed, listed_origin, openrpc::documented, page_limit, service_down};
-use crate::{handles::Handles, publish};
+use super::{bad_argument, failed, listed_origin, page_limit, service_down, upload::UploadCalls};
+use crate::{
+    catalogue::Catalogue,
+    directory::{Directory, announcements::Announcements},
+    publish,
+};
 
 /// Maximum number of providers in one answer.
 const MAX_PROVIDERS: usize = 20;
@@ -181,17 +187,38 @@ documented! {
     }
 }
 
+/// What the methods use.
+pub(crate) struct Deps {
+    pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(crate) overlay: ServiceSlot<nsn_p2p::Overlay>,
+    pub(crate) accounts: Accounts,
+    pub(crate) announcements: Announcements,
+    pub(crate) catalogue: Catalogue,
+    pub(crate) directory: Directory,
+    pub(crate) publisher: publish::Publisher,
+    pub(crate) uploads: UploadCalls,
+    /// The links of uploads at partners.
+    pub(crate) partner_links: nsn_http::PartnerLinks,
+    pub(crate) threads: tokio::runtime::Handle,
+}
+
+impl Deps {
+    /// Whether this node serves a film, by what it knows now. Without a shard service, it knows no reason against one.
+    fn verdict(&self, id: ContentId) -> nsn_relay::Verdict {
+        self.relay.current().map(|relay| relay.verdict(id.into())).unwrap_or_default()
+    }
+}
+
 /// Implements the methods.
 pub struct Content {
-    services: Handles,
+    services: Arc<Deps>,
     /// Limits the lookups of RPC callers, which share the directory with those of the relay.
     lookups: Semaphore,
 }
 
 impl Content {
-    /// Creates the methods for the services in `services`.
-    pub(crate) fn new(services: Handles) -> Self {
-        Self { services, lookups: Semaphore::new(MAX_LOOKUPS) }
+    pub(crate) fn new(services: Deps) -> Self {
+        Self { services: Arc::new(services), lookups: Semaphore::new(MAX_LOOKUPS) }
     }
 
     /// Reserves a lookup of other nodes, or returns the error if too many are running or there is no
@@ -204,7 +231,7 @@ impl Content {
         let overlay = &self.services.overlay;
         match overlay.current() {
             Some(_) => Ok(permit),
-            None => Err(service_down("overlay", "without --no-overlay", overlay.failure())),
+            None => Err(overlay_down(overlay)),
         }
     }
 }
@@ -241,8 +268,11 @@ impl ContentApiServer for Content {
             let published = services.publisher.publish(&name, media_type).await;
             let published =
                 published.map_err(|error| publish_error(error, services.relay.failure()))?;
-            super::upload::release(&services, published.content_id.parse().map_err(failed)?)
-                .await?;
+            super::upload::release(
+                &services.uploads,
+                published.content_id.parse().map_err(failed)?,
+            )
+            .await?;
             Ok(published)
         });
         task.await.map_err(|_| publish_error(publish::Error::Stopped, None))?
@@ -263,7 +293,7 @@ impl ContentApiServer for Content {
             return Err(bad_argument(refusal));
         }
 
-        let origin = super::origin(&self.services)?;
+        let origin = super::origin(&self.services.relay)?;
         origin.discover(id.into()).await.map_err(failed)?;
         let stored = origin.content_info(id);
         stored.ok_or_else(|| bad_argument("this node has not stored the content"))?;
@@ -291,8 +321,9 @@ impl ContentApiServer for Content {
     ) -> RpcResult<Option<RemovedContent>> {
         check_if_safe(ext)?;
         let id = content_id.parse::<ContentId>().map_err(bad_argument)?;
-        let removed = super::origin(&self.services)?.remove_content(id).await.map_err(failed)?;
-        let uploaded = super::upload::remove(&self.services, id).await?;
+        let removed =
+            super::origin(&self.services.relay)?.remove_content(id).await.map_err(failed)?;
+        let uploaded = super::upload::remove(&self.services.uploads, id).await?;
         let removed = removed.map(|removed| {
             self.services.publisher.forget(id);
             RemovedContent {
@@ -319,7 +350,7 @@ impl ContentApiServer for Content {
     ) -> RpcResult<Vec<StoredContent>> {
         let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
         let limit = page_limit(limit, DEFAULT_PAGE, MAX_PAGE).map_err(bad_argument)?;
-        let origin = listed_origin(&self.services).await?;
+        let origin = listed_origin(&self.services.relay).await?;
         let is_operator = check_if_safe(ext).is_ok();
 
         let following = |after| origin.contents_after(after, 1).pop();
@@ -359,7 +390,8 @@ impl ContentApiServer for Content {
             .into_iter()
             .map(|provider| ContentProvider {
                 peer_id: provider.peer.to_string(),
-                account: key_of(&provider.peer).and_then(|key| self.services.account_of(&key)),
+                account: key_of(&provider.peer)
+                    .and_then(|key| self.services.accounts.account_of(&key)),
                 seeder_score: provider.seeder_score,
                 shard_addrs: provider.shard_addrs.iter().map(ToString::to_string).collect(),
                 addresses: provider.full_shard_addrs().iter().map(ToString::to_string).collect(),

@@ -7,6 +7,7 @@ use jsonrpsee::{
     core::{RpcResult, SubscriptionResult},
     proc_macros::rpc,
 };
+use nsn_overlay::extension::{Document, ServiceSlot, documented};
 use nsn_relay::{
     Catalogue as _,
     live::{Event, Live, StreamStatus},
@@ -14,8 +15,8 @@ use nsn_relay::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{bad_argument, failed, openrpc::documented};
-use crate::handles::Handles;
+use super::{bad_argument, failed};
+use crate::catalogue::Catalogue;
 
 /// Answer of `live_v1_channel`.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -59,11 +60,14 @@ documented! {
 }
 
 /// Implements the methods.
-pub struct LiveRpc(pub(crate) Handles);
+pub struct LiveRpc {
+    pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(crate) catalogue: Catalogue,
+}
 
 impl LiveRpc {
     fn live(&self) -> RpcResult<Arc<Live>> {
-        let gateway = super::shard_service(&self.0)?.gateway().borrow().clone();
+        let gateway = super::shard_service(&self.relay)?.gateway().borrow().clone();
         gateway
             .map(|it| Arc::clone(it.live()))
             .ok_or_else(|| failed("the shard service is starting"))
@@ -78,7 +82,7 @@ impl LiveApiServer for LiveRpc {
         finalized: Option<bool>,
     ) -> RpcResult<Option<ChannelStatus>> {
         let account = nsn_primitives::parse_account(&account).map_err(bad_argument)?;
-        let catalogue = self.0.catalogue.with_finality(finalized == Some(true));
+        let catalogue = self.catalogue.with_finality(finalized == Some(true));
         let channel = catalogue.channel(account.into()).await.map_err(failed)?;
         let streams = self.live().map(|live| live.streams()).unwrap_or_default();
         Ok(channel.map(|channel| ChannelStatus {

@@ -9,8 +9,8 @@
 //! - `upload_v1_*`: invitations to upload films ([`upload`]).
 //! - `network_v1_*`: all nodes, as this one sees them ([`network`]).
 //!
-//! These groups report on *this node* and its video network, and `rpc.discover` describes them
-//! (`openrpc`). Other data of the chain, such as reputation, is available through runtime APIs, which
+//! These groups report on *this node* and its video network, and `rpc.discover` describes them.
+//! Other data of the chain, such as reputation, is available through runtime APIs, which
 //! client libraries decode by the chain's metadata. Methods that change something, or return addresses of peers or local
 //! paths, are unsafe (`--rpc-methods`). Addresses of shard services are not secret: each service
 //! publishes its own in a signed service record.
@@ -20,13 +20,9 @@
 pub mod content;
 pub mod live;
 pub mod network;
-pub mod node;
-mod openrpc;
-pub mod p2p;
-mod parameters;
 pub mod relay;
-mod safety;
 mod sdk_input;
+pub(crate) mod sites;
 pub mod storage;
 pub mod upload;
 
@@ -37,73 +33,56 @@ use jsonrpsee::{
     core::RegisterMethodError,
     types::{ErrorObject, ErrorObjectOwned},
 };
+use nsn_overlay::extension::{Document, ServiceSlot, bad_argument, failed, service_down};
+pub use nsn_overlay::rpc::{node, p2p};
 use nsn_primitives::api::code;
+use nsn_relay::Relay;
 use tokio::time::timeout;
 
-pub(crate) use self::safety::deny_unsafe;
 pub use self::sdk_input::check_sdk_input;
-use crate::{OverlayHandle, handles::Handles};
 
 /// Time that a call waits for a starting shard service, which loads the index of small stores before it serves.
 const START_WAIT: Duration = Duration::from_secs(5);
 
-/// The error for a call to a `service` that is not running. `options` are the command line options
-/// that enable the service. `failure` is the reason of its last failure, from
-/// [`crate::supervisor::ServiceSlot::failure`], and becomes the error's `data`.
-fn service_down(service: &str, options: &str, failure: Option<&'static str>) -> ErrorObjectOwned {
-    let message = match &failure {
-        Some(reason) => format!(
-            "the {service} has failed ({reason}) and will be restarted automatically; see the node's log"
-        ),
-        None => format!(
-            "the {service} is not running: start the node {options}, or retry shortly if it is still starting"
-        ),
-    };
-    ErrorObject::owned(code::SERVICE_DOWN, message, failure)
-}
-
 /// The shard service, or the error if it is not running.
-fn shard_service(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    let slot = &services.relay;
+fn shard_service(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
     slot.current().ok_or_else(|| {
         service_down("shard service", "with --relay or --super-node", slot.failure())
     })
 }
 
 /// The shard service of a super-node, or the error if this is none.
-fn origin(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    let slot = &services.relay;
+fn origin(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
     let service = slot.current().filter(|service| service.status().origin.is_some());
     service.ok_or_else(|| service_down("origin", "with --super-node", slot.failure()))
 }
 
 /// The shard service of a relay, or the error if this is none.
-fn cache(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    let slot = &services.relay;
+fn cache(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
     let service = slot.current().filter(|service| service.status().relay.is_some());
     service.ok_or_else(|| service_down("cache", "with --relay", slot.failure()))
 }
 
 /// Like [`origin`], but fails until it knows all its contents.
-async fn listed_origin(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    if_loaded(origin(services)?, nsn_relay::Relay::is_listed).await
+async fn listed_origin(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
+    if_loaded(origin(slot)?, Relay::is_listed).await
 }
 
 /// Like [`origin`], but fails until it knows all its blobs.
-async fn indexed_origin(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    if_loaded(origin(services)?, nsn_relay::Relay::is_origin_indexed).await
+async fn indexed_origin(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
+    if_loaded(origin(slot)?, Relay::is_origin_indexed).await
 }
 
 /// Like [`cache`], but fails until it knows all its blobs.
-async fn indexed_cache(services: &Handles) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
-    if_loaded(cache(services)?, nsn_relay::Relay::is_cache_indexed).await
+async fn indexed_cache(slot: &ServiceSlot<Relay>) -> Result<Relay, ErrorObjectOwned> {
+    if_loaded(cache(slot)?, Relay::is_cache_indexed).await
 }
 
 /// The service, or the error that its index is loading. That can take hours, so calls do not wait for it.
 async fn if_loaded(
-    service: nsn_relay::Relay,
-    is_loaded: fn(&nsn_relay::Relay) -> bool,
-) -> Result<nsn_relay::Relay, ErrorObjectOwned> {
+    service: Relay,
+    is_loaded: fn(&Relay) -> bool,
+) -> Result<Relay, ErrorObjectOwned> {
     let _ = timeout(START_WAIT, service.ready()).await;
     Some(service).filter(is_loaded).ok_or_else(still_indexing)
 }
@@ -112,16 +91,6 @@ fn still_indexing() -> ErrorObjectOwned {
     let message = "the node is still starting, and is loading its index of stored films: try again later \
                    (`nsn-node relay status` shows whether it is done)";
     ErrorObject::owned(code::SERVICE_DOWN, message, None::<()>)
-}
-
-/// The error for a call that failed.
-fn failed(error: impl std::fmt::Display) -> ErrorObjectOwned {
-    ErrorObject::owned(code::FAILED, error.to_string(), None::<()>)
-}
-
-/// The error for a call with an invalid argument.
-fn bad_argument(error: impl std::fmt::Display) -> ErrorObjectOwned {
-    ErrorObject::owned(code::BAD_ARGUMENT, error.to_string(), None::<()>)
 }
 
 /// Number of entries in an answer: the `requested` number or else the `default`, but at most `max`.
@@ -133,59 +102,83 @@ fn page_limit(requested: Option<u32>, default: usize, max: usize) -> Result<usiz
     }
 }
 
-/// All methods. Fails if two of them have the same name.
-pub(crate) fn module(
-    services: Handles,
-    overlay: OverlayHandle,
-    network: network::Network,
-) -> Result<RpcModule<()>, RegisterMethodError> {
-    use content::ContentApiServer;
-    use live::LiveApiServer;
-    use network::NetworkApiServer;
-    use node::NodeApiServer;
-    use p2p::P2pApiServer;
-    use relay::RelayApiServer;
-    use storage::StorageApiServer;
-    use upload::UploadApiServer;
-
-    let mut module = RpcModule::new(());
-    let node = node::Node {
-        problems: services.problems.clone(),
-        failed_block_dials: services.failed_block_dials.clone(),
-        overlay: services.overlay.clone(),
-    };
-    module.merge(node.into_rpc())?;
-    module.merge(p2p::P2p::new(services.clone(), overlay).into_rpc())?;
-    module.merge(relay::RelayRpc::new(services.clone()).into_rpc())?;
-    module.merge(content::Content::new(services.clone()).into_rpc())?;
-    module.merge(live::LiveRpc(services.clone()).into_rpc())?;
-    module.merge(upload::UploadRpc(services.clone()).into_rpc())?;
-    module.merge(storage::Storage::new(services).into_rpc())?;
-    module.merge(network.into_rpc())?;
-    let document = document();
-    parameters::refuse_unknown(&mut module, &document)?;
-    let document = document.into_json();
-    module.register_method("rpc.discover", move |_, (), _| document.clone())?;
-    Ok(module)
+/// The groups of methods for video.
+pub(crate) struct Groups {
+    pub(crate) relay: relay::RelayRpc,
+    pub(crate) content: content::Content,
+    pub(crate) live: live::LiveRpc,
+    pub(crate) storage: storage::Storage,
+    pub(crate) network: network::Network,
+    pub(crate) upload: upload::UploadRpc,
 }
 
-/// Describes the methods of this node's own groups.
-fn document() -> openrpc::Document {
-    let mut document = openrpc::Document::new();
-    node::describe(&mut document);
-    p2p::describe(&mut document);
-    relay::describe(&mut document);
-    content::describe(&mut document);
-    live::describe(&mut document);
-    storage::describe(&mut document);
-    network::describe(&mut document);
-    upload::describe(&mut document);
-    document
+impl Groups {
+    /// Fails if two methods have the same name.
+    pub(crate) fn into_module(self) -> Result<RpcModule<()>, RegisterMethodError> {
+        use content::ContentApiServer as _;
+        use live::LiveApiServer as _;
+        use network::NetworkApiServer as _;
+        use relay::RelayApiServer as _;
+        use storage::StorageApiServer as _;
+        use upload::UploadApiServer as _;
+
+        let mut module = RpcModule::new(());
+        module.merge(self.relay.into_rpc())?;
+        module.merge(self.content.into_rpc())?;
+        module.merge(self.live.into_rpc())?;
+        module.merge(self.upload.into_rpc())?;
+        module.merge(self.storage.into_rpc())?;
+        module.merge(self.network.into_rpc())?;
+        Ok(module)
+    }
+}
+
+/// Adds the methods of the [`Groups`] to the OpenRPC document.
+pub(crate) fn describe(document: &mut Document) {
+    relay::describe(document);
+    content::describe(document);
+    live::describe(document);
+    storage::describe(document);
+    network::describe(document);
+    upload::describe(document);
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use serde_json::Value;
+
     use super::*;
+
+    fn document() -> Value {
+        let mut document = nsn_overlay::extension::document();
+        describe(&mut document);
+        document.into_json()
+    }
+
+    #[test]
+    fn copy_of_the_document_is_current() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../js/openrpc.json");
+        let document = document();
+        let copy = fs::read_to_string(path).unwrap_or_default();
+        if serde_json::from_str::<Value>(&copy).ok().as_ref() != Some(&document) {
+            let new = std::env::temp_dir().join("nsn-openrpc.json");
+            fs::write(&new, serde_json::to_string_pretty(&document).unwrap() + "\n").unwrap();
+            panic!("node/js/openrpc.json is out of date: cp {} {path}", new.display());
+        }
+    }
+
+    #[test]
+    fn each_method_is_documented() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/json-rpc.md");
+        let page = fs::read_to_string(page).unwrap();
+        for method in document()["methods"].as_array().unwrap() {
+            let name = method["name"].as_str().unwrap();
+            assert_ne!(method["description"], "", "{name} has no comment");
+            assert!(page.contains(name), "docs/json-rpc.md does not name {name}");
+        }
+    }
 
     #[test]
     fn page_limit_is_between_one_and_the_maximum() {

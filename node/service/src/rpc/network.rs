@@ -10,6 +10,7 @@ use nsn_base::{
     address::{is_circuit, strip_peer_id},
     input::parse_peer,
 };
+use nsn_overlay::extension::{Document, documented};
 use nsn_overview::{Overview, State};
 use nsn_primitives::api::{HandoverPage, MAX_SPECIFICATION, Relay, SpecificationPiece};
 use nsn_relay::ContentId;
@@ -17,8 +18,8 @@ use sc_service::ChainSpec;
 use sp_io::hashing::blake2_256;
 use tokio::sync::Semaphore;
 
-use super::{bad_argument, failed, openrpc::documented, page_limit};
-use crate::handles::Handles;
+use super::{bad_argument, failed, page_limit, sites::SiteFinder};
+use crate::network::Handovers;
 
 /// Default and maximum number of nodes in an answer, which then has about 1 MB at most.
 const MAX_NODES: usize = 256;
@@ -82,25 +83,25 @@ type Lazy<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
 /// Implements the methods.
 #[derive(Clone)]
 pub struct Network {
-    services: Handles,
+    sites: SiteFinder,
+    handovers: Handovers,
     /// Built at its first use, since it takes megabytes. `None` unless the node takes new members.
     specification: Option<Arc<Lazy<Result<Specification, String>>>>,
-    handovers: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Network {
-    /// Creates the methods for the services in `services`.
-    pub(crate) fn new(services: Handles, http: &nsn_http::Config, chain: &dyn ChainSpec) -> Self {
-        let specification = http.json_rpc.then(|| {
+    pub(crate) fn new(sites: SiteFinder, handovers: Handovers, chain: &dyn ChainSpec) -> Self {
+        let specification = sites.http_config.json_rpc.then(|| {
             let chain = chain.cloned_box();
             Arc::new(Lazy::new(Box::new(move || Specification::of(&*chain))))
         });
-        Self { services, specification, handovers: Arc::new(Semaphore::new(MAX_HANDOVERS)) }
+        Self { sites, handovers, specification, permits: Arc::new(Semaphore::new(MAX_HANDOVERS)) }
     }
 
     /// Advertised addresses of this node and its bound peers; `None` while the overlay is down or busy.
     async fn overlay_bootnodes(&self) -> Option<Vec<String>> {
-        let overlay = self.services.overlay.current()?;
+        let overlay = self.sites.overlay.current()?;
         let own = overlay.peers.status().await.ok()?;
         let mut peers = overlay.peers.connected_peers().await.ok()?;
         // A validator that serves no video has announced no address to the public.
@@ -130,7 +131,7 @@ impl Network {
     }
 
     fn overview(&self) -> Arc<Overview> {
-        Arc::clone(&self.services.overview.borrow())
+        Arc::clone(&self.sites.overview.borrow())
     }
 }
 
@@ -187,19 +188,19 @@ impl NetworkApiServer for Network {
 
     async fn link(&self, content_id: String) -> RpcResult<Option<String>> {
         let id: ContentId = content_id.parse().map_err(bad_argument)?;
-        Ok(self.services.film_site(id).await.map(|site| format!("{site}/watch/{id}")))
+        Ok(self.sites.film_site(id).await.map(|site| format!("{site}/watch/{id}")))
     }
 
     async fn handover(&self, peer_id: String, after: Option<String>) -> RpcResult<HandoverPage> {
         let peer = parse_peer(&peer_id).map_err(bad_argument)?;
         let after = after.map(|id| id.parse::<ContentId>()).transpose().map_err(bad_argument)?;
         let busy = "too many handovers are being checked: try again in a few seconds";
-        let permit = Arc::clone(&self.handovers).try_acquire_owned().map_err(|_| failed(busy))?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| failed(busy))?;
 
-        let services = self.services.clone();
-        let task = self.services.threads.spawn(async move {
+        let handovers = self.handovers.clone();
+        let task = self.sites.threads.spawn(async move {
             let _permit = permit;
-            crate::network::handover(&services, peer, after).await
+            crate::network::handover(&handovers, peer, after).await
         });
         task.await.map_err(failed)?.map_err(failed)
     }
@@ -208,7 +209,7 @@ impl NetworkApiServer for Network {
         let specification = self.specification.clone().ok_or_else(|| {
             failed("it passes its specification on only with json_rpc = true in [http] of its settings")
         })?;
-        let url = self.services.own_url().await;
+        let url = self.sites.own_url().await;
         let bootnodes = match offset {
             0 => self.overlay_bootnodes().await.unwrap_or_default(),
             _ => Vec::new(),
@@ -220,6 +221,6 @@ impl NetworkApiServer for Network {
                 .piece(offset as usize, url, bootnodes)
                 .ok_or_else(|| bad_argument("no piece begins at this offset"))
         };
-        self.services.threads.spawn_blocking(read).await.map_err(failed)?
+        self.sites.threads.spawn_blocking(read).await.map_err(failed)?
     }
 }

@@ -11,19 +11,21 @@ use std::{
 use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc};
 use libp2p::multiaddr::Protocol;
 use nsn_base::address::{ip_of, quic_addr};
+use nsn_overlay::extension::{Accounts, Document, ServiceSlot, documented, overlay_down};
 use nsn_p2p::peers;
 use nsn_primitives::{api::Relay, limits::Limits};
 use nsn_relay::{BlobId, DenyError, DenyStatus, gateway, traffic};
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::sync::Semaphore;
+use std::sync::Arc;
+use tokio::sync::{Semaphore, watch};
 
-use super::{
-    bad_argument, failed, indexed_cache, openrpc::documented, page_limit, service_down,
-    shard_service,
+use super::{bad_argument, failed, indexed_cache, page_limit, shard_service};
+use crate::{
+    config::live::LiveSettings,
+    region::{Finder, LocalRegion, find},
 };
-use crate::{handles::Handles, region::find};
 
 /// Default and maximum number of relays in an answer of `relay_v1_find`.
 const DEFAULT_RELAYS: usize = 8;
@@ -151,17 +153,28 @@ documented! {
     }
 }
 
+/// What the methods use.
+pub(crate) struct Deps {
+    pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(crate) overlay: ServiceSlot<nsn_p2p::Overlay>,
+    pub(crate) accounts: Accounts,
+    pub(crate) region: LocalRegion,
+    pub(crate) relays: Finder,
+    pub(crate) settings: Arc<LiveSettings>,
+    pub(crate) http: watch::Receiver<nsn_http::Status>,
+    pub(crate) traffic: watch::Receiver<traffic::Status>,
+}
+
 /// Implements the methods.
 pub struct RelayRpc {
-    services: Handles,
+    services: Deps,
     /// Limits concurrent explanations, since each one looks up the directory.
     explanations: Semaphore,
     resumptions: AtomicU32,
 }
 
 impl RelayRpc {
-    /// Creates the methods for the services in `services`.
-    pub(crate) fn new(services: Handles) -> Self {
+    pub(crate) fn new(services: Deps) -> Self {
         Self {
             services,
             explanations: Semaphore::new(MAX_EXPLANATIONS),
@@ -212,7 +225,7 @@ fn expand(listen_addr: SocketAddr, others: Vec<IpAddr>) -> Vec<SocketAddr> {
 #[jsonrpsee::core::async_trait]
 impl RelayApiServer for RelayRpc {
     async fn status(&self) -> RpcResult<Status> {
-        let relay = shard_service(&self.services)?;
+        let relay = shard_service(&self.services.relay)?;
         let sockets = match relay.local_addr() {
             Some(listen_addr) => self.sockets(listen_addr).await,
             None => Vec::new(),
@@ -239,7 +252,7 @@ impl RelayApiServer for RelayRpc {
 
     async fn limits(&self, ext: &Extensions) -> RpcResult<Limits> {
         check_if_safe(ext)?;
-        shard_service(&self.services)?;
+        shard_service(&self.services.relay)?;
         Ok(self.services.settings.limits())
     }
 
@@ -247,14 +260,12 @@ impl RelayApiServer for RelayRpc {
         let region = self.region(region)?;
         let limit = page_limit(limit, DEFAULT_RELAYS, MAX_RELAYS).map_err(bad_argument)?;
         let found = self.services.relays.find(&region).await.map_err(|error| match error {
-            find::FindError::Down => {
-                service_down("overlay", "without --no-overlay", self.services.overlay.failure())
-            }
+            find::FindError::Down => overlay_down(&self.services.overlay),
             find::FindError::Busy | find::FindError::Directory(_) => failed(error),
         })?;
         let relays = found.iter().take(limit).map(|relay| Relay {
             peer_id: relay.peer.to_string(),
-            account: self.services.account_of(&relay.key),
+            account: self.services.accounts.account_of(&relay.key),
             seeder_score: relay.seeder_score,
             region: region.to_string(),
             shard_addrs: relay
@@ -270,7 +281,7 @@ impl RelayApiServer for RelayRpc {
 
     async fn explain(&self, ext: &Extensions, blob: String) -> RpcResult<Explanation> {
         let id = blob_id(&blob)?;
-        let relay = shard_service(&self.services)?;
+        let relay = shard_service(&self.services.relay)?;
         let busy = "too many relay_v1_explain calls in progress: try again in a few seconds";
         let _permit = self.explanations.try_acquire().map_err(|_| failed(busy))?;
         let mut sources = relay.explain_sources(id).await;
@@ -283,17 +294,17 @@ impl RelayApiServer for RelayRpc {
 
     async fn pin(&self, ext: &Extensions, blob: String) -> RpcResult<()> {
         check_if_safe(ext)?;
-        indexed_cache(&self.services).await?.pin(blob_id(&blob)?).await.map_err(failed)
+        indexed_cache(&self.services.relay).await?.pin(blob_id(&blob)?).await.map_err(failed)
     }
 
     async fn unpin(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        Ok(indexed_cache(&self.services).await?.unpin(blob_id(&blob)?).await)
+        Ok(indexed_cache(&self.services.relay).await?.unpin(blob_id(&blob)?).await)
     }
 
     async fn purge(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        let purged = indexed_cache(&self.services).await?.purge(blob_id(&blob)?).await;
+        let purged = indexed_cache(&self.services.relay).await?.purge(blob_id(&blob)?).await;
         let message = "removed from the cache, but its file cannot be deleted and will be found again at the next start";
         purged.map_err(|error| failed(format!("{message}: {error}")))
     }
@@ -305,7 +316,7 @@ impl RelayApiServer for RelayRpc {
         reason: Option<String>,
     ) -> RpcResult<String> {
         check_if_safe(ext)?;
-        let denied = shard_service(&self.services)?
+        let denied = shard_service(&self.services.relay)?
             .deny(&target, reason.as_deref().unwrap_or_default())
             .await;
         match denied {
@@ -317,20 +328,20 @@ impl RelayApiServer for RelayRpc {
 
     async fn served(&self, ext: &Extensions) -> RpcResult<Option<gateway::Summary>> {
         check_if_safe(ext)?;
-        let gateway = shard_service(&self.services)?.gateway();
+        let gateway = shard_service(&self.services.relay)?.gateway();
         let served = gateway.borrow().as_ref().map(gateway::Gateway::recent);
         Ok(served)
     }
 
     async fn drain(&self, ext: &Extensions) -> RpcResult<()> {
         check_if_safe(ext)?;
-        shard_service(&self.services)?.drain();
+        shard_service(&self.services.relay)?.drain();
         Ok(())
     }
 
     async fn drain_within(&self, ext: &Extensions, seconds: u32) -> RpcResult<()> {
         check_if_safe(ext)?;
-        let service = shard_service(&self.services)?;
+        let service = shard_service(&self.services.relay)?;
         match service.gateway().borrow().as_ref() {
             Some(gateway) => gateway.drain_by(Instant::now() + Duration::from_secs(seconds.into())),
             None => service.drain(),
@@ -346,7 +357,7 @@ impl RelayApiServer for RelayRpc {
             ));
         }
 
-        shard_service(&self.services)?.resume();
+        shard_service(&self.services.relay)?.resume();
         self.resumptions.fetch_add(1, Relaxed);
         Ok(())
     }

@@ -12,11 +12,10 @@ use jsonrpsee::{
 use nsn_base::input::{
     MultiaddrError, is_spaced_hex, parse_multiaddr, parse_padded_hex, parse_peer,
 };
+use nsn_overlay::extension::refused;
 use nsn_primitives::parse_account;
 use sc_rpc_api::system::error::Error as SystemError;
 use serde_json::{Deserializer, Value};
-
-use super::parameters::refused;
 
 /// Maximum length of a CID, in bytes. In base 2, its longest form, one has 300.
 const MAX_CID_LEN: usize = 1024;

@@ -2,10 +2,11 @@
 
 use jsonrpsee::{core::RpcResult, proc_macros::rpc};
 use nsn_chain_view::BlockRef;
+use nsn_overlay::extension::{Document, ServiceSlot, documented};
 use nsn_relay::StorageStatus;
 
-use super::{failed, indexed_origin, listed_origin, openrpc::documented};
-use crate::{catalogue::ReadError, handles::Handles};
+use super::{failed, indexed_origin, listed_origin};
+use crate::catalogue::{Catalogue, ReadError};
 
 documented! {
     /// The `storage_v1_*` methods.
@@ -25,27 +26,21 @@ documented! {
 
 /// Implements the methods.
 pub struct Storage {
-    services: Handles,
-}
-
-impl Storage {
-    /// Creates the methods for the services in `services`.
-    pub(crate) fn new(services: Handles) -> Self {
-        Self { services }
-    }
+    pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(crate) catalogue: Catalogue,
 }
 
 #[jsonrpsee::core::async_trait]
 impl StorageApiServer for Storage {
     async fn status(&self) -> RpcResult<Option<StorageStatus>> {
-        let status = listed_origin(&self.services).await?.storage_status();
-        if status.is_none() && self.services.catalogue.nodes().block == BlockRef::NONE {
+        let status = listed_origin(&self.relay).await?.storage_status();
+        if status.is_none() && self.catalogue.nodes().block == BlockRef::NONE {
             return Err(failed(ReadError::Outdated));
         }
         Ok(status)
     }
 
     async fn room(&self) -> RpcResult<u64> {
-        indexed_origin(&self.services).await?.storage_room().await.map_err(failed)
+        indexed_origin(&self.relay).await?.storage_room().await.map_err(failed)
     }
 }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use jsonrpsee::{Extensions, core::RpcResult, proc_macros::rpc, types::ErrorObjectOwned};
+use nsn_overlay::extension::{Document, ServiceSlot, documented};
 use nsn_primitives::api::{RemovedContent, UploadToken};
 use nsn_relay::ContentId;
 use nsn_upload::{Error, Invitation, Link, Report, Tasks, Uploads, Worker};
 use sc_rpc_api::check_if_safe;
 
-use super::{bad_argument, failed, openrpc::documented, service_down};
-use crate::handles::Handles;
+use super::{bad_argument, failed, service_down, sites::SiteFinder};
 
 /// Number of invitations in an answer, which then has at most 7 MB.
 const PAGE: usize = 10;
@@ -66,7 +66,19 @@ documented! {
 }
 
 /// Implements the methods.
-pub(super) struct UploadRpc(pub(super) Handles);
+pub(crate) struct UploadRpc {
+    pub(crate) calls: UploadCalls,
+    pub(crate) sites: SiteFinder,
+}
+
+/// Calls the uploads from JSON-RPC. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct UploadCalls {
+    /// `None` if this node has never taken any.
+    pub(crate) uploads: Option<Arc<Uploads>>,
+    pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
+    pub(crate) threads: tokio::runtime::Handle,
+}
 
 #[jsonrpsee::core::async_trait]
 impl UploadApiServer for UploadRpc {
@@ -78,22 +90,23 @@ impl UploadApiServer for UploadRpc {
         days: u32,
     ) -> RpcResult<UploadToken> {
         check_if_safe(ext)?;
-        self.0.uploads.as_ref().filter(|it| it.config().is_enabled()).ok_or_else(turned_off)?;
-        super::origin(&self.0)?;
+        self.calls.uploads.as_ref().filter(|it| it.config().is_enabled()).ok_or_else(turned_off)?;
+        super::origin(&self.calls.relay)?;
         let site = self
-            .0
+            .sites
             .upload_site()
             .await
             .ok_or_else(|| failed("the HTTP front is not running yet: try again soon"))?;
 
         let token =
-            run(&self.0, |uploads| async move { uploads.invite(&name, room, days).await }).await?;
+            run(&self.calls, |uploads| async move { uploads.invite(&name, room, days).await })
+                .await?;
         Ok(UploadToken { link: format!("{site}/upload#{token}"), token })
     }
 
     async fn list(&self, ext: &Extensions, after: Option<String>) -> RpcResult<Vec<Invitation>> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move {
+        run(&self.calls, |uploads| async move {
             uploads.invitations(&after.unwrap_or_default(), PAGE).await
         })
         .await
@@ -106,13 +119,16 @@ impl UploadApiServer for UploadRpc {
         remove: Option<bool>,
     ) -> RpcResult<Invitation> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move { uploads.revoke(&name, remove.unwrap_or(false)).await })
-            .await
+        run(
+            &self.calls,
+            |uploads| async move { uploads.revoke(&name, remove.unwrap_or(false)).await },
+        )
+        .await
     }
 
     async fn tasks(&self, ext: &Extensions, worker: Worker) -> RpcResult<Tasks> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move { uploads.tasks(worker).await }).await
+        run(&self.calls, |uploads| async move { uploads.tasks(worker).await }).await
     }
 
     async fn attachment(
@@ -122,7 +138,7 @@ impl UploadApiServer for UploadRpc {
         name: String,
     ) -> RpcResult<Option<String>> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move {
+        run(&self.calls, |uploads| async move {
             Ok(uploads.attachment(&link, &name).await?.map(hex::encode))
         })
         .await
@@ -136,35 +152,39 @@ impl UploadApiServer for UploadRpc {
         report: Report,
     ) -> RpcResult<Option<Link>> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move { uploads.report(&link, revision, report).await }).await
+        run(&self.calls, |uploads| async move { uploads.report(&link, revision, report).await })
+            .await
     }
 
     async fn retired(&self, ext: &Extensions, content_ids: Vec<String>) -> RpcResult<()> {
         check_if_safe(ext)?;
         let ids: Result<Vec<ContentId>, _> = content_ids.iter().map(|id| id.parse()).collect();
         let ids = ids.map_err(bad_argument)?;
-        run(&self.0, |uploads| async move { uploads.confirm_retirements(&ids).await }).await
+        run(&self.calls, |uploads| async move { uploads.confirm_retirements(&ids).await }).await
     }
 
     async fn worker(&self, ext: &Extensions) -> RpcResult<Option<Worker>> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move { uploads.worker_settings().await }).await
+        run(&self.calls, |uploads| async move { uploads.worker_settings().await }).await
     }
 
     async fn retry(&self, ext: &Extensions, name: Option<String>) -> RpcResult<u64> {
         check_if_safe(ext)?;
-        run(&self.0, |uploads| async move { uploads.retry(name.as_deref()).await }).await
+        run(&self.calls, |uploads| async move { uploads.retry(name.as_deref()).await }).await
     }
 }
 
 /// Removes the uploads of a film with their links, since the operator has removed it. Describes their original.
-pub(super) async fn remove(services: &Handles, id: ContentId) -> RpcResult<Option<RemovedContent>> {
-    if services.uploads.is_none() {
+pub(super) async fn remove(
+    calls: &UploadCalls,
+    id: ContentId,
+) -> RpcResult<Option<RemovedContent>> {
+    if calls.uploads.is_none() {
         return Ok(None);
     }
 
-    let origin = super::origin(services)?;
-    run(services, |uploads| async move {
+    let origin = super::origin(&calls.relay)?;
+    run(calls, |uploads| async move {
         let Some(original_id) = uploads.original_of(id).await? else { return Ok(None) };
         origin.discover(original_id.into()).await?;
         let stored = origin.content_info(original_id);
@@ -184,21 +204,21 @@ pub(super) async fn remove(services: &Handles, id: ContentId) -> RpcResult<Optio
 }
 
 /// Takes a film from the invitations, since the operator has published it too.
-pub(super) async fn release(services: &Handles, id: ContentId) -> RpcResult<()> {
-    if services.uploads.is_none() {
+pub(super) async fn release(calls: &UploadCalls, id: ContentId) -> RpcResult<()> {
+    if calls.uploads.is_none() {
         return Ok(());
     }
-    run(services, |uploads| async move { uploads.release(id).await }).await
+    run(calls, |uploads| async move { uploads.release(id).await }).await
 }
 
 /// Runs an operation to its end on the services' threads.
 async fn run<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
-    services: &Handles,
+    calls: &UploadCalls,
     operation: impl FnOnce(Arc<Uploads>) -> F,
 ) -> RpcResult<T> {
-    let uploads = services.uploads.clone().ok_or_else(turned_off)?;
+    let uploads = calls.uploads.clone().ok_or_else(turned_off)?;
 
-    services.threads.spawn(operation(uploads)).await.map_err(failed)?.map_err(|error| match error {
+    calls.threads.spawn(operation(uploads)).await.map_err(failed)?.map_err(|error| match error {
         Error::Invalid(_) | Error::NotFound(_) => bad_argument(error),
         _ => failed(error),
     })

@@ -57,7 +57,7 @@ impl ProbeNetwork {
     async fn add_round(&self, subject: u32, list: &mut Shortlist) -> Option<()> {
         let drawn = self.draw(subject, list.round).await?;
         let drawn = list.take_new(drawn);
-        let placement = self.node.catalogue.nodes().view.placement.clone();
+        let placement = self.catalogue.nodes().view.placement.clone();
         let witnesses_of = |it: &Candidate| witnesses(&placement, subject, it.number, it.copies);
 
         let mut questions = BTreeMap::<u32, Vec<ContentId>>::new();
@@ -106,7 +106,7 @@ impl ProbeNetwork {
     }
 
     async fn draw(&self, subject: u32, round: usize) -> Option<Vec<Candidate>> {
-        let catalogue = self.node.catalogue.clone();
+        let catalogue = self.catalogue.clone();
         let block = self.window_begins.saturating_sub(1);
         let draw = move || {
             let at = catalogue.at(block).ok()??;
@@ -118,7 +118,7 @@ impl ProbeNetwork {
 
     /// Those of some contents of which a storage node claims to have all; `None` if it does not answer.
     async fn whole_among(&self, node: u32, ids: &[ContentId]) -> Option<Vec<ContentId>> {
-        let key = self.node.catalogue.nodes().get(node)?.key;
+        let key = self.catalogue.nodes().get(node)?.key;
         let peer = Peer { id: peer_id_of(&key)?, addrs: self.endpoint(key).await.ok()?.addrs };
         let shares = self.prober.kept(&peer, ids, self.config.deadline).await.ok()?;
         Some(

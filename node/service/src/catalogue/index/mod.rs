@@ -45,10 +45,8 @@ pub(crate) use self::{
     row::{Answer, CopyCount, Row},
     store::{Error, Table, View, Writer},
 };
-use crate::{
-    chain::{Client, settled},
-    supervisor::BoxError,
-};
+use crate::chain::{Client, settled};
+use nsn_overlay::extension::BoxError;
 
 /// Maximum number of notifications merged into one step. They carry no data.
 const WAKEUPS: usize = 1_024;

@@ -21,13 +21,11 @@ use tokio::{sync::watch, time::sleep};
 
 use self::{requests::Requests, schedule::Schedule};
 use super::copies::{Circumstances, Replies, judge};
-use crate::{
-    catalogue::{
-        StorageNodes,
-        index::{Error, Row, Table, Writer},
-    },
-    handles::Handles,
+use crate::catalogue::{
+    Catalogue, StorageNodes,
+    index::{Error, Row, Table, Writer},
 };
+use crate::network::contact::Contacts;
 
 /// Time for each request to another node, and the shortest pause between two rounds.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,7 +58,9 @@ pub(super) struct Situation {
 
 /// The census, and what it shares with the overview.
 pub(super) struct Census {
-    node: Handles,
+    catalogue: Catalogue,
+    contacts: Contacts,
+    block_time: Duration,
     /// `None` until the storage nodes are known.
     pub(super) situation: watch::Sender<Option<Arc<Situation>>>,
     /// When the last complete pass began, in milliseconds since 1970.
@@ -68,15 +68,21 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub(super) fn new(node: Handles) -> Self {
-        Self { node, situation: watch::Sender::new(None), counted_ms: watch::Sender::new(None) }
+    pub(super) fn new(catalogue: Catalogue, contacts: Contacts, block_time: Duration) -> Self {
+        Self {
+            catalogue,
+            contacts,
+            block_time,
+            situation: watch::Sender::new(None),
+            counted_ms: watch::Sender::new(None),
+        }
     }
 
     /// Never returns. The index repairs or reports its own failures, so each loop just tries again.
     pub(super) async fn run(self: &Arc<Self>) {
         let asking = async {
             let mut schedule = Schedule::new(rand::random());
-            let mut requests = Requests::new(&self.node);
+            let mut requests = Requests::new(self.contacts.clone());
             loop {
                 let sent = self.ask(&mut schedule, &mut requests).await.unwrap_or(0);
                 sleep(REQUEST_INTERVAL.saturating_mul(sent).max(MIN_PAUSE)).await;
@@ -102,7 +108,7 @@ impl Census {
         requests: &mut Requests,
     ) -> Result<u32, Error> {
         let Some(situation) = self.situation() else { return Ok(0) };
-        let index = &self.node.catalogue.index;
+        let index = &self.catalogue.index;
         let nodes = situation.peers.len();
         let contents = situation.nodes.summary.next_number;
 
@@ -133,7 +139,7 @@ impl Census {
 
     /// Judges all rows again, unless that was done under the present conditions.
     async fn judge_all(self: &Arc<Self>) -> Result<(), Error> {
-        let index = &self.node.catalogue.index;
+        let index = &self.catalogue.index;
         let key = || Table::Judged.key(&[]);
         let conditions = self.situation().map(|it| it.conditions.clone());
         let judged: Option<Conditions> = index.read(move |view| view.get(&key())).await?;
@@ -183,8 +189,6 @@ impl Census {
             let now = Circumstances {
                 paid: content.copies,
                 age: self
-                    .node
-                    .client
                     .block_time
                     .saturating_mul(nodes.block.number.saturating_sub(content.registered)),
                 responsible: &nodes.view.placement.nodes_of(content.number, content.copies.into()),

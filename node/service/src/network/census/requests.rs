@@ -15,9 +15,8 @@ use tokio::time::timeout;
 use super::Situation;
 use crate::{
     catalogue::index::Row,
-    handles::Handles,
     network::{
-        contact::{Contact, TIMEOUT, TIMEOUTS},
+        contact::{Contact, Contacts, TIMEOUT, TIMEOUTS},
         copies::Replies,
     },
 };
@@ -30,7 +29,7 @@ const REFUSAL_LASTS: Duration = Duration::from_mins(10);
 
 /// Sends the requests.
 pub(super) struct Requests {
-    node: Handles,
+    contacts: Contacts,
     /// When storage nodes have refused `WasWhole`, by index.
     refused_at: HashMap<u32, Instant>,
 }
@@ -59,8 +58,8 @@ fn request_count(contents: usize) -> u32 {
 }
 
 impl Requests {
-    pub(super) fn new(node: &Handles) -> Self {
-        Self { node: node.clone(), refused_at: HashMap::new() }
+    pub(super) fn new(contacts: Contacts) -> Self {
+        Self { contacts, refused_at: HashMap::new() }
     }
 
     /// Asks each storage node about its rows.
@@ -96,7 +95,7 @@ impl Requests {
     async fn ask(&self, situation: &Situation, node: u32, rows: &[&Row]) -> Option<Inventory> {
         let peer = *situation.peers.get(&node).filter(|_| !situation.excluded.contains(&node))?;
         let ids: Vec<_> = rows.iter().map(|row| ContentId(BlobId(row.content.id))).collect();
-        let contact = Contact::new(&self.node, peer)?;
+        let contact = self.contacts.of(peer)?;
         let within = TIMEOUT.saturating_mul(request_count(rows.len()));
         let shares = timeout(within, contact.kept(&ids)).await.ok()??;
 

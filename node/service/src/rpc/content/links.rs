@@ -5,11 +5,11 @@ use nsn_http::{Link, LinkName, Version};
 use nsn_primitives::api::FilmLink;
 use nsn_relay::{ContentId, Verdict};
 
-use super::{Handles, bad_argument, failed};
+use super::{Deps, bad_argument, failed};
 use crate::catalogue::{Catalogue, ReadError};
 
 /// The link with this name, or of this content.
-pub(super) async fn find(services: &Handles, text: &str) -> RpcResult<Option<FilmLink>> {
+pub(super) async fn find(services: &Deps, text: &str) -> RpcResult<Option<FilmLink>> {
     let found = match (LinkName::parse(text), text.parse()) {
         (Some(name), _) => named(services, name).await?,
         (None, Ok(id)) => of_content(&services.catalogue, id).await.map_err(failed)?,
@@ -33,8 +33,8 @@ pub(super) async fn find(services: &Handles, text: &str) -> RpcResult<Option<Fil
 }
 
 /// A link of this node or the chain, or else of a partner.
-async fn named(services: &Handles, name: LinkName) -> RpcResult<Option<Link>> {
-    let known = services.catalogue.link(name.clone(), services.uploads.as_deref()).await;
+async fn named(services: &Deps, name: LinkName) -> RpcResult<Option<Link>> {
+    let known = services.catalogue.link(name.clone(), services.uploads.uploads.as_deref()).await;
     if let Some(link) = known.map_err(failed)? {
         return Ok(Some(link));
     }
