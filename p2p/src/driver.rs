@@ -94,7 +94,7 @@ impl Driver {
         let _ = banned.set(gate.banned_peers());
         let directory = match &config.dir {
             Some(folder) => {
-                tasks.spawn(channels.logs.start_journal(folder.clone()));
+                tasks.spawn(channels.logs.persist(folder.clone(), &config.gossip));
                 Some(dht::open_persisted_state(folder, &config.dht, &deps.metrics.dht).await)
             }
             None => None,

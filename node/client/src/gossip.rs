@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub enum Command {
     /// Send a message to all nodes, signed by your node.
     ///
-    /// Success means that the message is queued for a peer. A node that is off never gets it.
+    /// Success means that the message is queued for a peer. A node that is off for more than two minutes never gets it.
     Publish(Publish),
 
     /// Print the recent messages of a topic, and then each new one.
@@ -223,7 +223,7 @@ impl Follow {
 
 fn describe_gap(missed: u64) -> String {
     match missed {
-        0 => "gap: messages may be missing, since the node or its overlay has restarted, or was cut off".to_owned(),
+        0 => "gap: messages may be missing, since the node or its overlay has restarted, or could not get them".to_owned(),
         _ => format!("gap: missed at least {} of this topic", count(missed, "message")),
     }
 }

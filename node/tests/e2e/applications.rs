@@ -97,7 +97,15 @@ async fn keys_and_log_outlast_a_restart_of_the_overlay() {
     publish(&node, b"before").await;
     let before = page(&node, json!({ "own": true })).await;
 
+    let client = node.websocket().await;
+    let params = rpc_params!["tasks", json!({ "after": before.next, "gaps": true })];
+    let gaps =
+        client.subscribe::<TopicMessage, _>("p2p_v1_subscribe", params, "p2p_v1_unsubscribe");
+    let mut gaps = gaps.await.unwrap();
+
     node.wait_log("panicked: asked for by --test-panic");
+    let item = timeout(TIMEOUT, gaps.next()).await.unwrap().unwrap().unwrap();
+    assert!(item.gap && item.author.is_empty(), "{item:?}");
     node.query_until("p2p_v1_dhtStatus", |status| status["sweep"]["application"] == 1).await;
     assert_eq!(page(&node, json!({ "own": true })).await.messages, before.messages);
     assert!(page(&node, json!({ "after": before.next })).await.gap);

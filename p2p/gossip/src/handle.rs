@@ -38,7 +38,9 @@ pub enum PublishError {
         limit: usize,
     },
     /// The payload is invalid for the topic; every peer would reject it.
-    #[error("invalid payload: topic {0} accepts only content announcements")]
+    #[error(
+        "invalid payload: topic {0} accepts only content announcements, or a payload that does not begin with the byte 1"
+    )]
     InvalidPayload(Topic),
     /// Only validators may publish on this topic.
     #[error("only keys bound to current validators may publish on {0}")]

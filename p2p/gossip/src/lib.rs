@@ -39,6 +39,7 @@ mod message_log;
 mod metrics;
 mod near;
 mod outbox;
+mod own_messages;
 pub mod params;
 mod pieces;
 mod pubsub_signature;
@@ -68,7 +69,7 @@ pub use handle::{
 };
 pub use health::{TopicFailure, TopicStatus};
 pub use instrumented::{GossipEvent, InstrumentedGossipsub};
-pub use logs::{LogWriter, Logs, Page, PageLimits, Subscription};
+pub use logs::{Item, LogWriter, Logs, Page, PageLimits, Subscription};
 pub use mesh_admission::MeshRefusal;
 pub use message_log::{Delivery, Filter, InvalidPosition, Position, Progress, Start};
 pub use metrics::GossipMetrics;

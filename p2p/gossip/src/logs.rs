@@ -11,6 +11,7 @@ use crate::{
     message_log::{
         Arrival, Cursor, Delivery, Filter, Limits, MessageLog, PreviousLog, Progress, Start, Stored,
     },
+    own_messages::{self, Saved},
     topic::ByTopic,
 };
 use nsn_base::sync::lock;
@@ -21,7 +22,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, Weak},
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    task::spawn_blocking,
+};
 
 /// Bytes that a log keeps of received messages, and as many of this node's own.
 const CONTROL_BYTES: usize = 24 << 20;
@@ -60,7 +64,8 @@ struct State {
 
 struct SharedLog {
     state: Arc<Mutex<State>>,
-    appended: watch::Sender<()>,
+    /// Wakes the subscribers after a message or a loss.
+    changed: watch::Sender<()>,
     missed: Counter<U64>,
 }
 
@@ -68,6 +73,8 @@ struct Shared {
     logs: ByTopic<SharedLog>,
     /// Only the overlay's task uses it. It lives here so that no message is logged again after a restart of that.
     history: Mutex<History>,
+    /// The own messages of the previous start, until the overlay takes them.
+    saved: Mutex<Vec<Saved>>,
 }
 
 /// The logs of all topics. Cheap to clone; subscriptions end with the last clone.
@@ -95,22 +102,24 @@ pub struct PageLimits {
 }
 
 impl Logs {
-    /// Creates empty logs. It reads the journal of the previous start in `folder`, which blocks.
+    /// Creates empty logs. It reads the files of the previous start in `folder`, which blocks.
     pub fn new(config: &Config, metrics: &GossipMetrics, folder: Option<&Path>) -> Self {
         let history = History::new(config, unix_ms());
         let mut records = folder.map(journal::read).unwrap_or_default();
         records.retain(|record| record.created_ms >= history.oldest_ms(history.started_ms));
+        let mut saved = folder.map(own_messages::read).unwrap_or_default();
+        saved.retain(|message| message.expires_ms > history.started_ms);
 
         let logs = ByTopic::new(|topic| {
             let previous = PreviousLog::new(records.iter().filter(|it| it.topic == topic));
             let log = MessageLog::new(rand::random(), limits_of(topic.channel(), config), previous);
             SharedLog {
                 state: Arc::new(Mutex::new(State { log, subscribers: HashMap::new(), next_id: 0 })),
-                appended: watch::Sender::new(()),
+                changed: watch::Sender::new(()),
                 missed: metrics.topics.of(topic).missed.clone(),
             }
         });
-        Self(Arc::new(Shared { logs, history: Mutex::new(history) }))
+        Self(Arc::new(Shared { logs, history: Mutex::new(history), saved: Mutex::new(saved) }))
     }
 
     /// Subscribes to the messages that other nodes publish from now on.
@@ -129,10 +138,12 @@ impl Logs {
         drop(state);
 
         Subscription {
+            topic,
             id,
             state: Arc::clone(&shared.state),
-            appended: shared.appended.subscribe(),
+            changed: shared.changed.subscribe(),
             missed: shared.missed.clone(),
+            last_gap: None,
         }
     }
 
@@ -165,6 +176,28 @@ impl Logs {
         Page { deliveries, progress: cursor.progress }
     }
 
+    /// The newest own messages within the limits, oldest first.
+    fn newest_own(&self, max_messages: usize, max_bytes: usize) -> Vec<Saved> {
+        let mut own = Vec::new();
+        for topic in Topic::ALL {
+            let state = lock(&self.0.logs.of(topic).state);
+            own.extend(state.log.own().map(|Arrival { stored, .. }| Saved {
+                topic,
+                key: stored.key,
+                expires_ms: stored.expires_ms,
+                data: stored.data.clone(),
+            }));
+        }
+        own.sort_by_key(|message| message.expires_ms);
+
+        let mut bytes = 0;
+        let fitting = own.iter().rev().take(max_messages).take_while(|message| {
+            bytes += message.data.len();
+            bytes <= max_bytes
+        });
+        own.split_off(own.len() - fitting.count())
+    }
+
     pub(crate) fn downgrade(&self) -> WeakLogs {
         WeakLogs(Arc::downgrade(&self.0))
     }
@@ -191,11 +224,29 @@ impl LogWriter {
         Self { logs, journal: None }
     }
 
-    /// Keeps the journal in a folder. The returned task writes it, and ends after this is dropped.
-    pub fn start_journal(&mut self, folder: PathBuf) -> impl Future<Output = ()> + use<> {
-        let (queue, task) = journal::writer(folder);
+    /// Keeps in a folder what the next start needs. The returned task writes it, and ends after this is dropped.
+    pub fn persist(
+        &mut self,
+        folder: PathBuf,
+        config: &Config,
+    ) -> impl Future<Output = ()> + use<> {
+        let (queue, write_journal) = journal::writer(folder.clone());
         self.journal = Some(queue);
-        task
+        let logs = self.logs.clone();
+        // The validation queue takes so much from one sender.
+        let max_messages = config.validations / 2;
+        let max_bytes = config.validation_bytes / 2;
+        async move {
+            write_journal.await;
+            let own = logs.newest_own(max_messages, max_bytes);
+            // The panic hook logs a panic.
+            let _ = spawn_blocking(move || own_messages::write(&folder, &own)).await;
+        }
+    }
+
+    /// The own messages of the previous start. Only the first call has any.
+    pub(crate) fn take_saved(&self) -> Vec<Saved> {
+        std::mem::take(&mut lock(&self.logs.0.saved))
     }
 
     fn of(&self, topic: Topic) -> &SharedLog {
@@ -220,7 +271,7 @@ impl LogWriter {
             // Gossip does not wait for a slow disk.
             let _ = journal.try_send(record);
         }
-        shared.appended.send_replace(());
+        shared.changed.send_replace(());
     }
 
     /// The message with a key, if it is in a log.
@@ -246,14 +297,14 @@ impl LogWriter {
     /// Gives a gap to the readers that a lost message concerns.
     pub(crate) fn report_loss(&self, topic: Topic, head: Head, now: Instant) {
         lock(&self.of(topic).state).log.interrupt(head, now);
+        self.of(topic).changed.send_replace(());
     }
 
     /// Gives a gap to all readers. While `is_cut_off` holds, each page and each message has one.
     pub(crate) fn interrupt(&self, is_cut_off: bool, now: Instant) {
         for topic in Topic::ALL {
-            let log = &mut lock(&self.of(topic).state).log;
-            log.interrupt(Head::UNKNOWN, now);
-            log.is_cut_off = is_cut_off;
+            lock(&self.of(topic).state).log.is_cut_off = is_cut_off;
+            self.report_loss(topic, Head::UNKNOWN, now);
         }
     }
 
@@ -271,12 +322,24 @@ impl Drop for LogWriter {
     }
 }
 
+/// What a subscriber gets next.
+#[derive(Debug)]
+pub enum Item {
+    /// A message.
+    Message(Delivery),
+    /// A gap that no message follows yet.
+    Gap(Topic, Progress),
+}
+
 /// A subscription to one topic. Its methods are cancel safe.
 pub struct Subscription {
+    topic: Topic,
     id: u64,
     state: Arc<Mutex<State>>,
-    appended: watch::Receiver<()>,
+    changed: watch::Receiver<()>,
     missed: Counter<U64>,
+    /// The last [`Item::Gap`] that was consumed. The gap of a node that is cut off goes on, and is reported once.
+    last_gap: Option<Progress>,
 }
 
 impl Subscription {
@@ -289,23 +352,50 @@ impl Subscription {
 
     /// Like [`Self::recv`], but the message stays the next one until it is consumed or evicted.
     pub async fn peek(&mut self) -> Option<Delivery> {
-        // A long replay would otherwise never yield.
-        tokio::task::coop::consume_budget().await;
         loop {
-            if let Some(delivery) = self.try_peek() {
+            if let Item::Message(delivery) = self.peek_item(false).await? {
                 return Some(delivery);
             }
-            self.appended.changed().await.ok()?;
         }
     }
 
-    fn try_peek(&self) -> Option<Delivery> {
+    /// Like [`Self::peek`]. With `wants_gaps`, a gap does not wait for the next message.
+    pub async fn peek_item(&mut self, wants_gaps: bool) -> Option<Item> {
+        // A long replay would otherwise never yield.
+        tokio::task::coop::consume_budget().await;
+        loop {
+            match self.try_peek() {
+                Some(Item::Gap(..)) if !wants_gaps => {}
+                Some(item) => return Some(item),
+                None => {}
+            }
+            self.changed.changed().await.ok()?;
+        }
+    }
+
+    fn try_peek(&self) -> Option<Item> {
         let State { log, subscribers, .. } = &mut *lock(&self.state);
         let cursor = subscribers.get_mut(&self.id)?;
         let missed_before = cursor.progress.missed;
         let delivery = log.peek(cursor);
-        self.missed.inc_by(cursor.progress.missed - missed_before);
-        delivery
+        let progress = cursor.progress;
+        self.missed.inc_by(progress.missed - missed_before);
+
+        let is_new_gap = progress.has_gap && self.last_gap != Some(progress);
+        delivery.map(Item::Message).or(is_new_gap.then_some(Item::Gap(self.topic, progress)))
+    }
+
+    /// Moves behind the item that [`Self::peek_item`] has returned last.
+    pub fn consume_item(&mut self, item: &Item) {
+        match item {
+            Item::Message(delivery) => self.consume(delivery),
+            Item::Gap(_, progress) => {
+                self.last_gap = Some(*progress);
+                if let Some(cursor) = lock(&self.state).subscribers.get_mut(&self.id) {
+                    cursor.progress.has_gap = false;
+                }
+            }
+        }
     }
 
     /// Moves behind the message that [`Self::peek`] has returned last.
@@ -331,6 +421,7 @@ impl Drop for Subscription {
 mod tests {
     use super::*;
     use crate::message_log::tests::arrival;
+    use futures::FutureExt;
 
     fn append(writer: &LogWriter, size: usize) {
         writer.append(arrival(rand::random(), vec![0; size]), Instant::now());
@@ -346,6 +437,29 @@ mod tests {
             subscription.consume(&delivery);
             assert_eq!(delivery.progress.has_gap, has_gap);
         }
+    }
+
+    #[test]
+    fn subscriber_that_wants_gaps_gets_each_once_without_a_message() {
+        let logs = Logs::new(&Config::default(), &GossipMetrics::unregistered(), None);
+        let writer = LogWriter::new(logs.clone());
+        let filter = Filter { prefix: b"chat/".to_vec(), has_own: false };
+        let mut subscription = logs.subscribe_from(Topic::Tasks, Start::Next, filter);
+        let mut gaps = || {
+            let next = || {
+                let item = subscription.peek_item(true).now_or_never()??;
+                subscription.consume_item(&item);
+                matches!(item, Item::Gap(..)).then_some(())
+            };
+            std::iter::from_fn(next).take(9).count()
+        };
+
+        for (payload, count) in [(b"jobs/1", 0), (b"chat/1", 1), (b"jobs/2", 0)] {
+            writer.report_loss(Topic::Tasks, Head::of(payload), Instant::now());
+            assert_eq!(gaps(), count);
+        }
+        writer.interrupt(true, Instant::now());
+        assert_eq!(gaps(), 1);
     }
 
     #[test]

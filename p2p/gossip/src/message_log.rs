@@ -393,6 +393,11 @@ impl MessageLog {
         Some(&self.entries.get(self.numbers.get(&key)?)?.arrival)
     }
 
+    /// This node's own messages.
+    pub(crate) fn own(&self) -> impl Iterator<Item = &Arrival> {
+        self.entries.values().map(|entry| &entry.arrival).filter(|arrival| arrival.is_own)
+    }
+
     /// The memory that all messages take, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.received.shares.bytes() + self.own.shares.bytes()

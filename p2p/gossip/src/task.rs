@@ -188,7 +188,7 @@ impl Gossip {
         let (entries, half_life) = (config.ledger_size, config.ledger_half_life);
         let rights = publish::rights_of(&identity.key(), &*reputation);
         let position = Position::of(&identity.peer_id());
-        let this = Self {
+        let mut this = Self {
             identity: identity.clone(),
             chain: chain.clone(),
             key: identity.key(),
@@ -220,6 +220,7 @@ impl Gossip {
             bad_sources: FaultLedger::new(entries, half_life, now),
             config,
         };
+        this.restore_own(now);
         (this, worker)
     }
 

@@ -1,7 +1,7 @@
 //! Messages of gossip as applications see them.
 
 use nsn_base::input::parse_padded_hex;
-use nsn_p2p::gossip::{self, Delivery, Filter, Start};
+use nsn_p2p::gossip::{self, Delivery, Filter, Item, Progress, Start, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use sp_core::Bytes;
@@ -36,6 +36,9 @@ pub struct ReadOptions {
     pub prefix: Vec<u8>,
     /// Whether the reader also gets the messages that this node publishes.
     pub own: bool,
+    /// Whether a subscription also gets a gap that no message follows yet. Such an item has an empty
+    /// `author` and no payload. Pages report each gap anyway.
+    pub gaps: bool,
 }
 
 /// Reads hexadecimal bytes from JSON. The SDK's `Bytes` would count white space as digits, and so shift the others.
@@ -112,19 +115,38 @@ impl TopicMessage {
             gap: progress.has_gap,
         }
     }
+
+    /// The item for a gap that no message follows yet.
+    pub(crate) fn of_gap(topic: Topic, progress: Progress) -> Self {
+        Self {
+            topic: topic.label().to_owned(),
+            author: String::new(),
+            author_key: String::new(),
+            created_ms: 0,
+            payload: Bytes(Vec::new()),
+            missed: progress.missed,
+            account: None,
+            position: progress.position.to_string(),
+            gap: true,
+        }
+    }
 }
 
 /// A subscription to a topic. A slow one loses the oldest messages, and never delays the node.
 pub struct Subscription {
     pub(crate) log: gossip::Subscription,
-    pub(super) accounts: Accounts,
+    pub(crate) wants_gaps: bool,
+    pub(crate) accounts: Accounts,
 }
 
 impl Subscription {
     /// The next message; `None` if none can follow, since the node stops. Cancel safe.
     pub async fn recv(&mut self) -> Option<TopicMessage> {
-        let delivery = self.log.peek().await?;
-        self.log.consume(&delivery);
-        Some(TopicMessage::new(delivery, &self.accounts))
+        let item = self.log.peek_item(self.wants_gaps).await?;
+        self.log.consume_item(&item);
+        Some(match item {
+            Item::Message(delivery) => TopicMessage::new(delivery, &self.accounts),
+            Item::Gap(topic, progress) => TopicMessage::of_gap(topic, progress),
+        })
     }
 }

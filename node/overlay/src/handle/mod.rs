@@ -114,7 +114,7 @@ impl OverlayHandle {
         let logs = self.logs()?;
         let start = options.start_or(Start::Next)?;
         let log = logs.subscribe_from(topic, start, options.filter()?);
-        Ok(Subscription { log, accounts: self.accounts.clone() })
+        Ok(Subscription { log, wants_gaps: options.gaps, accounts: self.accounts.clone() })
     }
 
     /// Reads a page of a topic's log. Without `after`, it begins with the oldest message.

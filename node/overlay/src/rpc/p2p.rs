@@ -37,7 +37,7 @@ use crate::{
     error::{Error, ErrorKind},
     handle::{
         KeyProvider, OverlayHandle,
-        messages::{PublishOptions, ReadOptions},
+        messages::{PublishOptions, ReadOptions, Subscription},
     },
     threads::SideThread,
 };
@@ -428,14 +428,16 @@ impl P2pApiServer for P2p {
             let messages =
                 self.answer(self.handle.subscribe(topic, &options.unwrap_or_default()))?;
             let permit = self.subscriptions.reserve(pending.connection_id(), quota.is_some())?;
-            Ok((messages.log, permit, self.forwarder.handle().map_err(failed)?))
+            Ok((messages, permit, self.forwarder.handle().map_err(failed)?))
         });
         match subscribed {
-            Ok((log, permit, thread)) => {
+            Ok((Subscription { log, wants_gaps, .. }, permit, thread)) => {
                 let encoder = Arc::clone(&self.encoder);
                 // Fails only while the node is stopping.
                 let _ = thread
-                    .spawn(topics::forward_messages(pending, log, encoder, quota, permit))
+                    .spawn(topics::forward_messages(
+                        pending, log, wants_gaps, encoder, quota, permit,
+                    ))
                     .await;
             }
             Err(error) => pending.reject(error).await,

@@ -60,6 +60,9 @@ pub(crate) enum Frame {
     /// The request exceeds the sender's budget, and can be repeated later.
     #[codec(index = 9)]
     Busy(Part),
+    /// An offer for which no piece has come. No offer has spread, so this tells the other nodes of the loss.
+    #[codec(index = 10)]
+    Abandoned(Box<Offer>),
 }
 
 impl Frame {
@@ -126,7 +129,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_refused_or_encode_to_themselves(
-            kind in 0..11_u8,
+            kind in 0..12_u8,
             rest in prop::collection::vec(prop_oneof![3 => 0..2_u8, 1 => any::<u8>()], 0..260),
         ) {
             let body = [vec![kind], rest].concat();

@@ -162,6 +162,9 @@ impl Exchange {
         self.notes.put(key, Note::Unfinished);
         if transfer.is_credible {
             self.expect(key, Some(transfer.trace()), now);
+            if transfer.piece_bytes() == 0 {
+                self.abandon(transfer.beginning.topic, &transfer.offer, transfer.introducer);
+            }
         }
     }
 

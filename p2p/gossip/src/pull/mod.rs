@@ -92,6 +92,8 @@ enum Note {
     },
     /// Its transfer has failed. Its author has been charged for it.
     Unfinished,
+    /// A neighbour has got no piece of it.
+    Abandoned,
 }
 
 /// A connected peer that has the protocol.
@@ -125,6 +127,8 @@ pub(crate) struct Exchange {
     catch_up: CatchUp,
     notes: LruCache<Key, Note>,
     budget: Budget,
+    /// Number of abandoned offers that were passed on since the last tick.
+    abandoned: usize,
     /// The smoothed time of an answer, over all peers.
     answer_time: Duration,
     next_check: Instant,
@@ -147,6 +151,7 @@ impl Exchange {
             catch_up: CatchUp::new(now),
             notes: LruCache::sparse(MAX_NOTES),
             budget: Budget::new(logs.bytes()),
+            abandoned: 0,
             answer_time: Duration::ZERO,
             next_check: now,
             outputs: Vec::new(),
@@ -219,6 +224,7 @@ impl Exchange {
                 self.on_message(from, topic, author, data, cx)
             }
             Frame::Offer { offer, has_all } => self.on_offer(from, *offer, has_all, cx),
+            Frame::Abandoned(offer) => self.on_abandoned(from, *offer, cx),
             Frame::Have { key, pieces } => self.on_have(from, key, Some(&pieces)),
             Frame::HaveAll(key) => self.on_have(from, key, None),
             Frame::Piece { key, index, bytes } => self.on_piece(from, key, index, bytes, cx),
@@ -324,6 +330,7 @@ impl Exchange {
 
     /// Does the periodic work.
     pub(crate) fn on_tick(&mut self, cx: &Context<'_>) {
+        self.abandoned = 0;
         self.budget.on_tick(cx.logs.bytes() + self.shares.bytes());
         for (peer, link) in &mut self.links {
             link.window.expire(cx.now);

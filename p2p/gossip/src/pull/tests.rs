@@ -325,19 +325,22 @@ fn honest_nodes_get_all_messages_beside_a_third_of_liars() {
 
 #[test]
 fn author_that_vanishes_leaves_only_a_gap_for_its_prefix() {
-    let mut network = Network::new(&[Conduct::Honest; 6], 1, &Config::default());
-    network.publish(0, LARGE, 60_000);
-    (0..3).for_each(|_| network.step());
-    network.nodes[0].conduct = Conduct::Gone;
-    network.run(30);
-    assert!(network.honest().all(|node| node.exchange.unfinished_bytes() > 0));
+    // After one step only its neighbours have the offer, and no piece.
+    for steps in [1, 3] {
+        let mut network = Network::new(&[Conduct::Honest; 6], 1, &Config::default());
+        network.publish(0, LARGE, 120_000);
+        (0..steps).for_each(|_| network.step());
+        network.nodes[0].conduct = Conduct::Gone;
+        network.run(30);
+        assert_eq!(network.honest().all(|node| node.exchange.unfinished_bytes() > 0), steps > 1);
 
-    network.run(40);
-    for node in network.honest() {
-        assert_eq!((node.read(b"chat/"), node.read(b"jobs/")), ((0, true), (0, false)));
-        assert_eq!((node.lost, node.exchange.unfinished_bytes()), (1, 0));
+        network.run(40);
+        for node in network.honest() {
+            assert_eq!((node.read(b"chat/"), node.read(b"jobs/")), ((0, true), (0, false)));
+            assert_eq!((node.lost, node.exchange.unfinished_bytes()), (1, 0));
+        }
+        assert!(network.blamed.is_empty());
     }
-    assert!(network.blamed.is_empty());
 }
 
 #[test]

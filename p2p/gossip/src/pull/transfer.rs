@@ -63,7 +63,7 @@ struct Holder {
 }
 
 pub(super) struct Transfer {
-    offer: Offer,
+    pub(super) offer: Offer,
     pub(super) beginning: Beginning,
     pub(super) owner: Owner,
     pub(super) rank: Rank,

@@ -7,7 +7,9 @@ use crate::{
     health::Incident,
     message_log::Arrival,
     outbox::{Departure, Rights},
+    own_messages::Saved,
     pubsub_signature::PubsubSignature,
+    validate::{Origin, ValidationJob},
 };
 use libp2p::{bytes::Bytes, gossipsub};
 use std::time::Instant;
@@ -149,6 +151,25 @@ impl Gossip {
                 Err(PublishError::QueuesFull(peers))
             }
             Err(other) => Err(PublishError::Failed(other.to_string())),
+        }
+    }
+
+    /// Puts the own messages of the previous start into the logs, so that peers can catch up on them.
+    pub(super) fn restore_own(&mut self, now: Instant) {
+        let local = self.identity.peer_id();
+        for Saved { topic, key, data, .. } in self.logs.take_saved() {
+            let origin = Origin::CatchUp(key);
+            let job = ValidationJob {
+                topic,
+                from: local,
+                author: local,
+                origin,
+                data,
+                pubsub: Vec::new(),
+                received: now,
+            };
+            // A refusal is counted and logged.
+            let _ = self.submit(job, now);
         }
     }
 

@@ -170,3 +170,29 @@ async fn restarted_node_delivers_only_what_it_has_missed_over_quic_and_tcp() {
     };
     tokio::join!(over(QUIC, 1), over(TCP, 3));
 }
+
+#[tokio::test]
+async fn messages_that_no_peer_has_outlast_a_restart_of_their_author() {
+    let dir = tempfile::tempdir().unwrap();
+    let start_author = |bootnodes| {
+        start(1, bootnodes, |config| {
+            refill_quickly(config);
+            config.dir = Some(dir.path().into());
+        })
+    };
+    let reader = start(2, vec![], refill_quickly);
+    let mut subscription = reader.overlay.gossip.subscribe(Topic::Tasks).unwrap();
+
+    let author = start_author(vec![]);
+    let mode = Mode { allows_no_peers: true, ..Mode::default() };
+    for payload in [vec![1; LARGE], vec![2]] {
+        author.overlay.gossip.publish_with(Topic::Tasks, payload, mode).await.unwrap();
+    }
+    stop_all([author]).await;
+
+    let author = start_author(vec![reader.address().await.unwrap()]);
+    let mut lengths = [next(&mut subscription).await.len(), next(&mut subscription).await.len()];
+    lengths.sort_unstable();
+    assert_eq!(lengths, [1, LARGE]);
+    stop_all([author, reader]).await;
+}

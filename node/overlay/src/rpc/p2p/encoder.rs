@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use lru::LruCache;
 use nsn_base::sync::lock;
-use nsn_p2p::gossip::{Delivery, Progress};
+use nsn_p2p::gossip::{Delivery, Item, Progress};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::handle::messages::TopicMessage;
@@ -29,7 +29,14 @@ impl Encoder {
         Self { describe: Box::new(describe), cache: Mutex::new(cache) }
     }
 
-    pub(super) fn encode(&self, delivery: Delivery) -> serde_json::Result<Arc<RawValue>> {
+    pub(super) fn encode(&self, item: Item) -> serde_json::Result<Arc<RawValue>> {
+        let delivery = match item {
+            Item::Message(delivery) => delivery,
+            Item::Gap(topic, progress) => {
+                return to_raw_value(&TopicMessage::of_gap(topic, progress)).map(Arc::from);
+            }
+        };
+
         let Cache { texts, bytes } = &mut *lock(&self.cache);
         let progress = delivery.progress;
         if let Some(text) = texts.get(&progress) {

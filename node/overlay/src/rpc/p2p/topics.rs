@@ -18,7 +18,7 @@ use nsn_base::{
     send_budget::{CONNECTION_LIMIT, SendQuota},
     sync::lock,
 };
-use nsn_p2p::gossip::{Delivery, Page, Subscription, Topic};
+use nsn_p2p::gossip::{Delivery, Item, Page, Subscription, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sp_core::Bytes;
@@ -39,6 +39,9 @@ const MAX_SUBSCRIPTIONS: usize = 32;
 
 /// Bytes of JSON that each message has at least beside its payload.
 const FIELDS_LEN: usize = 224;
+
+/// Bytes of JSON that a gap without a message has at least.
+const GAP_LEN: usize = 128;
 
 /// First and longest pause of a subscription whose next message does not fit.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
@@ -149,6 +152,7 @@ impl Drop for SubscriptionPermit {
 pub(super) async fn forward_messages(
     pending: PendingSubscriptionSink,
     mut log: Subscription,
+    wants_gaps: bool,
     encoder: Arc<Encoder>,
     quota: Option<SendQuota>,
     _permit: SubscriptionPermit,
@@ -158,23 +162,26 @@ pub(super) async fn forward_messages(
     let mut largest = 0;
     let mut pause = FIRST_PAUSE;
 
-    while let Some(Some(delivery)) = unless_closed(&sink, log.peek()).await {
-        let bytes = encoded_len(&delivery);
+    while let Some(Some(item)) = unless_closed(&sink, log.peek_item(wants_gaps)).await {
+        let bytes = match &item {
+            Item::Message(delivery) => encoded_len(delivery),
+            Item::Gap(..) => GAP_LEN,
+        };
         largest = largest.max(bytes);
         let fits = match &quota {
             Some(quota) => quota.try_reserve(bytes, Instant::now()),
             None => (sink.max_capacity() - sink.capacity()) * largest <= CONNECTION_LIMIT,
         };
         if !fits {
-            drop(delivery);
+            drop(item);
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
             continue;
         }
 
         pause = FIRST_PAUSE;
-        log.consume(&delivery);
-        let Some(message) = encode(&sink, &encoder, delivery) else { break };
+        log.consume_item(&item);
+        let Some(message) = encode(&sink, &encoder, item) else { break };
         if sink.send(message).await.is_err() {
             break;
         }
@@ -190,12 +197,8 @@ async fn unless_closed<T>(sink: &SubscriptionSink, future: impl Future<Output = 
     }
 }
 
-fn encode(
-    sink: &SubscriptionSink,
-    encoder: &Encoder,
-    delivery: Delivery,
-) -> Option<SubscriptionMessage> {
-    encoder.encode(delivery).and_then(|text| SubscriptionMessage::new(sink.method_name(), sink.subscription_id(), &&*text))
+fn encode(sink: &SubscriptionSink, encoder: &Encoder, item: Item) -> Option<SubscriptionMessage> {
+    encoder.encode(item).and_then(|text| SubscriptionMessage::new(sink.method_name(), sink.subscription_id(), &&*text))
         .inspect_err(|error| {
             tracing::warn!(target: "nsn::services", %error, "cannot encode a topic message as JSON");
         })
@@ -235,7 +238,14 @@ mod tests {
             move |_, pending: PendingSubscriptionSink, topics: Arc<SubscriptionLimits>, _| {
                 let messages = gossip.subscribe(Topic::Tasks).unwrap();
                 let permit = topics.reserve(pending.connection_id(), false).unwrap();
-                forward_messages(pending, messages, Arc::new(Encoder::new(describe)), None, permit)
+                forward_messages(
+                    pending,
+                    messages,
+                    false,
+                    Arc::new(Encoder::new(describe)),
+                    None,
+                    permit,
+                )
             };
         rpc.register_subscription("subscribe", "message", "unsubscribe", subscribe).unwrap();
         // The queue of its connection has room for one message.
