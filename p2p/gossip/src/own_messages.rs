@@ -6,6 +6,7 @@
 use crate::{Topic, message_key::Key};
 use codec::{Decode, Encode};
 use libp2p::bytes::Bytes;
+use nsn_base::json_file;
 use std::{fs, io, path::Path};
 
 const FILE: &str = "gossip.own";
@@ -32,7 +33,7 @@ pub(crate) fn write(folder: &Path, messages: &[Saved]) {
     let result = if messages.is_empty() {
         fs::remove_file(&path)
     } else {
-        fs::write(&path, messages.encode())
+        json_file::replace(&path, &messages.encode())
     };
     if let Err(error) = result
         && error.kind() != io::ErrorKind::NotFound

@@ -19,7 +19,7 @@ const CALLS: &str = "trace=openat,?rename,renameat,?renameat2,write,writev,pwrit
      fsync,fdatasync";
 
 /// Files of a node that may be lost or damaged, and why that harms nobody.
-const REPLACEABLE: [(&str, &str); 8] = [
+const REPLACEABLE: [(&str, &str); 9] = [
     ("paritydb/", "the chain's database goes back to an older block, and peers send the rest"),
     ("catalogue.redb", "the index goes back to its last commit, and the chain has the rest"),
     ("/lock", "locks are taken again"),
@@ -27,6 +27,7 @@ const REPLACEABLE: [(&str, &str); 8] = [
     ("tmp/", "deleted at the start"),
     ("publishing/", "journals of unfinished publications; room is made without them too"),
     ("outboards/", "checked when they are read, and computed again"),
+    ("gossip.journal", "readers get messages of the last two minutes again"),
     ("inbox/", "the command sends the file again"),
 ];
 
