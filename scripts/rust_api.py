@@ -28,6 +28,8 @@ RPC_CONTEXT = re.compile(r", (\w+: )?&'life1 [\w:]+::Extensions")
 MAY_GAIN_FIELDS = re.compile(r"nsn_service::(config|rpc)::|\w+::pallet::GenesisConfig")
 # The modules in the path of another crate's type. They may be private, and users do not write them.
 INNER_MODULES = re.compile(r"\b(nsn_(?!service)\w+)(?:::[a-z_0-9]+)+(?=::[A-Z])")
+# The path of a type, a trait or a constant of the workspace.
+ITEM_PATH = re.compile(r"\bnsn_\w+(?:::[a-z_0-9]+)*::[A-Z]\w*")
 # A line that says that a type lacks an auto trait, such as `Sync`. No user's code can rely on that.
 NEGATIVE_IMPL = re.compile(r"impl(<.*>)? !")
 
@@ -54,6 +56,11 @@ class Item:
     @property
     def inner(self) -> Any:
         return self.data["inner"][self.kind]
+
+    @property
+    def source(self) -> str:
+        """The name of the crate that defines it."""
+        return Item(self.crate, self.crate["root"]).name
 
     def members(self) -> list["Item"]:
         """The public fields, the variants, or the items of a trait, in their order."""
@@ -121,7 +128,7 @@ class Version:
     def reexported(self, name: str) -> Iterator[str]:
         """The signatures of the items that a crate takes over from internal ones."""
         for item in self.items(name).values():
-            source = Item(item.crate, item.crate["root"]).name
+            source = item.source
             if source != name and source.startswith("nsn_"):
                 own = re.compile(rf"(pub( \w+)*|impl.* for) {source}(::\w+)*::{item.name}\b")
                 yield from filter(own.match, self.signatures(source))
@@ -146,9 +153,11 @@ class Version:
                 yield from self.fields(inner, f"{path}.{member.name}", (*parents, place)) if inner else []
             yield f"{path}.{member.name}: {' '.join(words)}"
 
-    def lines(self, name: str) -> set[str]:
+    def lines(self, name: str, moves: dict[str, str]) -> set[str]:
+        """All lines of a crate. Items that have moved get the paths by which users still name them."""
         fields = (line for path, item in self.items(name).items() for line in self.fields(item, path))
-        return {*self.signatures(name), *self.reexported(name), *fields}
+        lines = {*self.signatures(name), *self.reexported(name), *fields}
+        return {ITEM_PATH.sub(lambda path: moves.get(short_path(path[0]), path[0]), line) for line in lines}
 
 
 def type_names(value: Any) -> Iterator[tuple[str, int | None]]:
@@ -161,6 +170,24 @@ def type_names(value: Any) -> Iterator[tuple[str, int | None]]:
         value = list(value.values())
     for part in value if isinstance(value, list) else []:
         yield from type_names(part)
+
+
+def short_path(path: str) -> str:
+    """The path of an item without its modules."""
+    crate, *_, name = path.split("::")
+    return f"{crate}::{name}"
+
+
+def moved_items(released: Version, today: Version) -> dict[str, str]:
+    """The released path of each item that its crate now re-exports from another, by its short path of today."""
+    moves = {}
+    for name in (name for name in released.crates.keys() & today.crates.keys() if name.startswith("nsn_")):
+        items = today.items(name)
+        for path, old in released.items(name).items():
+            new = items.get(path)
+            if new and old.source == name != new.source:
+                moves[f"{new.source}::{new.name}"] = INNER_MODULES.sub(r"\1", path)
+    return moves
 
 
 def has_gained_parameters(line: str, today: set[str]) -> bool:
@@ -196,8 +223,8 @@ def breaking_additions(path: str, old: Item, new: Item) -> Iterator[str]:
 
 def compare(released: Version, today: Version, name: str) -> list[str]:
     """The breaking changes of a crate."""
-    before = released.lines(name)
-    after = today.lines(name)
+    before = released.lines(name, {})
+    after = today.lines(name, moved_items(released, today))
     gone = [line for line in before - after if not NEGATIVE_IMPL.match(line)]
     breaks = [f"gone or changed: {line}" for line in gone if not has_gained_parameters(line, after)]
 

@@ -72,7 +72,6 @@ pub use supervisor::ServiceFailure;
 /// For services that share the overlay's threads, supervision and order of stopping, such as those of `nsn-service`.
 ///
 /// These items name the types of internal crates, and can change in any release.
-#[doc(hidden)]
 pub mod extension {
     pub use crate::{
         builder::{Builder, Metrics, Parts},

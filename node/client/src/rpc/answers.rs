@@ -10,6 +10,7 @@ use serde_json::Value;
 
 /// A problem that the node reports.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Problem {
     pub(crate) kind: String,
@@ -28,6 +29,7 @@ pub(crate) struct Health {
 
 /// `p2p_v1_status`.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Overlay {
     pub(crate) peer_id: Option<String>,
@@ -46,6 +48,7 @@ pub(crate) struct Overlay {
 
 /// State of a gossip topic.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct GossipTopic {
     pub(crate) topic: String,
@@ -58,6 +61,7 @@ pub(crate) struct GossipTopic {
 
 /// A gossip message that has failed.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct GossipFailure {
     pub(crate) reason: String,
@@ -66,6 +70,7 @@ pub(crate) struct GossipFailure {
 
 /// State of the connection gate.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Admission {
     pub(crate) inbound: u64,
@@ -77,6 +82,7 @@ pub(crate) struct Admission {
 
 /// State of the directory.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Directory {
     pub(crate) mode: String,
@@ -89,6 +95,7 @@ pub(crate) struct Directory {
 
 /// Progress of the reprovide sweep.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Sweep {
     pub(crate) lag_seconds: u64,
@@ -97,6 +104,7 @@ pub(crate) struct Sweep {
 
 /// `p2p_v1_natStatus`, or the part of it that can be determined without a node.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Nat {
     pub(crate) is_ipv6_hidden: bool,
@@ -125,6 +133,7 @@ pub(crate) struct Nat {
 
 /// Reachability by IPv4 or IPv6.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Family {
     pub(crate) source: String,
@@ -136,6 +145,7 @@ pub(crate) struct Family {
 
 /// Public address of the shard service or of HTTPS.
 #[derive(Clone, Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ServiceAddress {
     pub(crate) address: std::net::SocketAddr,
     pub(crate) proven: bool,
@@ -152,6 +162,7 @@ impl ServiceAddress {
 
 /// An address of the node and its standing.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Address {
     pub(crate) address: String,
@@ -180,6 +191,7 @@ impl Address {
 
 /// A port mapping on the router.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Mapping {
     pub(crate) protocol: String,
@@ -191,6 +203,7 @@ pub(crate) struct Mapping {
 
 /// Outcome of the last port mapping request, by protocol.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct MappingAsk {
     pub(crate) way: String,
@@ -199,6 +212,7 @@ pub(crate) struct MappingAsk {
 
 /// Last answer of a STUN server.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Stun {
     pub(crate) server: String,
@@ -209,6 +223,7 @@ pub(crate) struct Stun {
 
 /// Connection to a peer.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Connection {
     pub(crate) method: String,
@@ -216,6 +231,7 @@ pub(crate) struct Connection {
 
 /// Circuits that the node relays for other nodes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Circuits {
     pub(crate) offered: bool,
@@ -225,6 +241,7 @@ pub(crate) struct Circuits {
 
 /// State of the TURN allocation.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Turn {
     pub(crate) server: Option<String>,
@@ -241,6 +258,7 @@ pub(crate) struct Turn {
 
 /// Answer of the router to a query that creates no port mapping.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Router {
     pub(crate) protocol: String,
@@ -250,6 +268,7 @@ pub(crate) struct Router {
 
 /// `node_v1_failedDials`.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct FailedDials {
     pub(crate) blocks: Vec<FailedDial>,
@@ -258,6 +277,7 @@ pub(crate) struct FailedDials {
 
 /// An address whose last dial has failed.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct FailedDial {
     pub(crate) peer_id: String,
@@ -269,6 +289,7 @@ pub(crate) struct FailedDial {
 
 /// Dial backoff of a peer.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Breaker {
     pub(crate) state: String,
@@ -277,6 +298,7 @@ pub(crate) struct Breaker {
 
 /// `relay_v1_status`.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Shards {
     pub(crate) phase: String,
@@ -295,6 +317,7 @@ pub(crate) struct Shards {
 
 /// Where the HTTP front is reached.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Http {
     pub(crate) http: Option<std::net::SocketAddr>,
@@ -321,6 +344,7 @@ impl Shards {
 
 /// Entries of the deny lists.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Denied {
     pub(crate) contents: u64,
@@ -331,6 +355,7 @@ pub(crate) struct Denied {
 
 /// The region of the node.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Region {
     pub(crate) name: String,
@@ -340,6 +365,7 @@ pub(crate) struct Region {
 
 /// Published content of a super-node.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Origin {
     pub(crate) contents: u64,
@@ -348,6 +374,7 @@ pub(crate) struct Origin {
 
 /// Cache statistics of a relay.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Relay {
     pub(crate) cache: Cache,
@@ -360,6 +387,7 @@ pub(crate) struct Relay {
 
 /// A source that has delivered lately.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct SourceRate {
     pub(crate) peer_id: String,
@@ -369,6 +397,7 @@ pub(crate) struct SourceRate {
 
 /// Size of the cache in bytes.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Cache {
     pub(crate) bytes: u64,
@@ -376,4 +405,61 @@ pub(crate) struct Cache {
     pub(crate) pinned_bytes: u64,
     /// Number of blobs.
     pub(crate) entries: u64,
+}
+
+/// A misspelt field would read as its default, so each is looked up in the node's own description.
+#[cfg(test)]
+mod tests {
+    use schemars::{JsonSchema, generate::SchemaSettings};
+
+    use super::*;
+
+    /// The fields that a schema allows at any depth, such as `.topics[].mesh`.
+    fn fields(schema: &Value, document: &Value, path: &str) -> Vec<String> {
+        if let Some(reference) = schema["$ref"].as_str() {
+            return fields(document.pointer(&reference[1..]).unwrap(), document, path);
+        }
+
+        let mut found = vec![path.to_owned()];
+        let variants =
+            ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|key| schema[key].as_array());
+        found.extend(variants.flatten().flat_map(|variant| fields(variant, document, path)));
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+            found.extend(fields(field, document, &format!("{path}.{name}")));
+        }
+        if schema["items"].is_object() {
+            found.extend(fields(&schema["items"], document, &format!("{path}[]")));
+        }
+        found
+    }
+
+    fn unknown_fields<T: JsonSchema>(method: &str) -> Vec<String> {
+        let document: Value =
+            serde_json::from_str(include_str!("../../../js/openrpc.json")).unwrap();
+        let methods = document["methods"].as_array().unwrap();
+        let described = methods.iter().find(|it| it["name"] == method).unwrap();
+        let known = fields(&described["result"]["schema"], &document, method);
+
+        let own = SchemaSettings::draft07().into_generator().into_root_schema_for::<T>().to_value();
+        fields(&own, &own, method).into_iter().filter(|field| !known.contains(field)).collect()
+    }
+
+    #[test]
+    fn each_field_is_in_the_answer_of_its_method() {
+        let unknown = [
+            unknown_fields::<Vec<Problem>>("node_v1_problems"),
+            unknown_fields::<FailedDials>("node_v1_failedDials"),
+            unknown_fields::<Overlay>("p2p_v1_status"),
+            unknown_fields::<Nat>("p2p_v1_natStatus"),
+            unknown_fields::<Vec<Breaker>>("p2p_v1_breakers"),
+            unknown_fields::<Shards>("relay_v1_status"),
+        ];
+        assert_eq!(unknown.concat(), [""; 0]);
+    }
+
+    #[test]
+    fn field_of_another_answer_is_noticed() {
+        let unknown = unknown_fields::<Vec<Breaker>>("node_v1_problems");
+        assert!(unknown.contains(&"node_v1_problems[].last_error".to_owned()), "{unknown:?}");
+    }
 }
