@@ -47,7 +47,7 @@ pub struct New {
     balance: Vec<(AccountId, Balance)>,
 
     /// Allow private addresses, for nodes on one machine or in a private network. By default, the
-    /// video network uses only public addresses.
+    /// overlay uses only public addresses.
     #[arg(long)]
     local: bool,
 
