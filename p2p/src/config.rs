@@ -23,6 +23,7 @@ pub struct Config {
     /// without IPv6. Default: `/ip4/0.0.0.0/udp/9000/quic-v1`, `/ip4/0.0.0.0/tcp/9000`,
     /// `/ip6/::/udp/9000/quic-v1` and `/ip6/::/tcp/9000`.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true))]
     pub listen: Vec<Multiaddr>,
     /// Whether a free port replaces one that is taken, instead of an error. The node sets it for the
     /// default addresses on development and local chains, where several nodes share a machine.
@@ -36,10 +37,12 @@ pub struct Config {
     /// a dial-back confirms them. A node without any external address does
     /// not serve the directory. Default: none.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true))]
     pub public_addrs: Vec<Multiaddr>,
     /// Which addresses are dialled and stored: `global` (only those of the public Internet) or
     /// `any`. Default: `global`; `any` on dev and local chains.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub address_policy: AddressPolicy,
     /// Agent version sent to peers by identify. Default: `nsn-node/<version>`.
     pub agent: String,

@@ -49,6 +49,7 @@ pub struct Config {
     /// Announces each shard of a published content, besides the content. Only relays that do not
     /// look up contents need that. Unless this key or `overlay.dht.max_kept` is set, shards are
     /// announced only up to 100,000 keys. Default: true.
+    #[schemars(extend("operator" = true))]
     pub shards: bool,
     /// Number of records beyond which shards are left out without a warning. No setting: the node
     /// derives it.

@@ -17,6 +17,7 @@ pub struct Config {
     /// in the base path. Each line has a content id, or the address of an account to block all
     /// contents that it has registered. `#` begins a comment. The node reads both files again when
     /// they change. Default: none.
+    #[schemars(extend("operator" = true))]
     pub deny_list: Option<PathBuf>,
     /// The node's own file of this kind, to which [`Relay::deny`](crate::Relay::deny) adds. No setting:
     /// the node names it.

@@ -55,6 +55,7 @@ pub struct Config {
     /// those of players over HTTP after `server.fill_wait`.
     /// Memory for their data, and for blobs that wait to be written, is limited by
     /// `upstream.memory`. Default: 64.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub parallel: usize,
     /// Maximum number of stalled fills per client (an IPv4 address, an IPv6 /64 or an overlay
     /// peer), enforced once half of `parallel` are in use. A fill is stalled while it has no data,
@@ -72,6 +73,7 @@ pub struct Config {
     #[schemars(with = "String")]
     pub drain_timeout: Duration,
     /// Announces cached blobs to the directory. Default: true.
+    #[schemars(extend("operator" = true))]
     pub announce: bool,
     /// Maximum number of fills that continue without readers, to complete a blob of which a range was
     /// served; further ones end. Otherwise a client

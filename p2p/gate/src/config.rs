@@ -41,10 +41,13 @@ pub struct Config {
     /// `global`, since nodes of development and local chains share one address), `on` or `off`.
     /// Default: `auto`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub caps_by_address: AutoSwitch,
     /// Maximum number of inbound connections from one IPv4 address or IPv6 /64. Default: 8.
+    #[schemars(extend("operator" = true))]
     pub max_per_ip: usize,
     /// Maximum number of inbound connections from one IPv4 /16 or IPv6 /32. Default: 32.
+    #[schemars(extend("operator" = true))]
     pub max_per_ip_group: usize,
     /// Connection time after which the source of a peer counts as known. Known sources are
     /// preferred under load. Default: 60 s.

@@ -14,6 +14,7 @@ const DEFAULT_TTL: Duration = Duration::from_secs(120);
 pub struct Config {
     /// Whether the messages that this node publishes also carry gossipsub's own signature, without which
     /// js-libp2p drops them. Each peer then has one more signature to verify. Default: true.
+    #[schemars(extend("operator" = true))]
     pub strict_sign: bool,
     /// Maximum payload on the control topics, in bytes. Default: 1 MiB.
     pub control_max_payload: usize,

@@ -86,9 +86,11 @@ pub struct Config {
     /// Maximum number of keys that this node provides permanently, about one for each blob of
     /// published content; further ones are refused. Worst case: 100,000 * 300 bytes = 30 MB.
     /// Default: 100,000.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub max_kept: usize,
     /// Maximum number of keys that this node provides for cached blobs. Worst case: 10,000 * 300
     /// bytes = 3 MB. Default: 10,000.
+    #[schemars(extend("operator" = true))]
     pub max_cached: usize,
     /// Backoff after a failed announcement, doubled with each further failure. Default: 2 s.
     #[serde(with = "humantime_serde")]

@@ -28,9 +28,11 @@ pub struct StunConfig {
     /// STUN servers as `host:port`, at most 16. Two with different IP addresses are enough to
     /// detect the NAT type. They learn this node's address, so there are no built-in ones.
     /// Default: those of the chain's specification, if it names any.
+    #[schemars(extend("operator" = true))]
     pub servers: Vec<String>,
     /// Whether the `stunServers` of the chain's specification are used if `servers` is empty.
     /// Default: true.
+    #[schemars(extend("operator" = true))]
     pub from_chain: bool,
     /// Timeouts after each transmission of a request: 1 to 8, each at most 10 s. The request fails
     /// after the last one. Default: 250 ms, 500 ms, 1 s.
@@ -58,13 +60,17 @@ pub struct MappingConfig {
     /// Whether the router is asked to map the listen ports: `auto` (only if `address_policy` is
     /// `global`), `on` or `off`. Default: `auto`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub enabled: AutoSwitch,
     /// Whether port mappings are requested by UPnP. Default: true.
+    #[schemars(extend("operator" = true))]
     pub upnp: bool,
     /// Whether port mappings are requested by PCP, or by NAT-PMP from routers without PCP. PCP also
     /// opens the firewall of an IPv6 router. Default: true.
+    #[schemars(extend("operator" = true))]
     pub pcp: bool,
     /// IP address of the router. Default: none, which means the default gateway.
+    #[schemars(extend("operator" = true))]
     pub gateway: Option<IpAddr>,
     /// Address to which UPnP searches are sent. Default: `239.255.255.250:1900`.
     pub upnp_search: SocketAddr,

@@ -89,6 +89,7 @@ pub struct Config {
 pub struct DialBackServerConfig {
     /// Whether this node dials other peers back, so that they can confirm their addresses. Default:
     /// true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Dial-backs per minute for all peers together. Default: 60.
     pub per_minute: u32,

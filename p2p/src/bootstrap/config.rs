@@ -22,6 +22,7 @@ pub struct Config {
     /// Addresses of bootnodes, each ending in `/p2p/PEER_ID`. Several addresses of one peer are
     /// dialled together. `address_policy` does not apply to them. At most 64. Default: none.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub bootnodes: Vec<Multiaddr>,
     /// Number of connected peers below which bootnodes are dialled; 0 also disables the probes of
     /// `ask_every`. Default: 4.
@@ -50,6 +51,7 @@ pub struct Config {
     pub ask_every: Duration,
     /// Discovers peers in the local network by mDNS. If mDNS is not available, the node logs one
     /// warning and continues. Meant for dev chains. Default: false.
+    #[schemars(extend("operator" = true))]
     pub mdns: bool,
 }
 

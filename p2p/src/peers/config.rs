@@ -15,6 +15,7 @@ use std::time::Duration;
 pub struct Config {
     /// Maximum number of connections; `admission.outbound_reserve` reserves a part for outbound
     /// ones. Default: 256.
+    #[schemars(extend("operator" = true))]
     pub max_connections: usize,
     /// Maximum number of connections to one peer. This node may open one more, to check the peer's
     /// addresses. Default: 2.

@@ -36,18 +36,21 @@ pub struct TurnConfig {
     /// reachable at an address of its own or of its router), `always` or `never`. Default:
     /// `needed`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub enabled: AllocationMode,
     /// TURN servers as URIs (RFC 7065): `turn:host:port?transport=udp` or `tcp`. Without a port,
     /// 3478 is used; without a transport, UDP. At most 8. One is used at a time, and the next one
     /// if it fails. They carry this node's traffic, so only servers listed here are ever used.
     /// Default: none.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true))]
     pub servers: Vec<TurnServer>,
     /// File with the user name on line 1 and the password on line 2, for all servers; at most 4
     /// KiB. Spaces around them are ignored. It is read before each attempt, so changes
     /// apply without a restart. A relative path
     /// starts at the folder of the settings file. Default: none, so that only servers without
     /// authentication can be used.
+    #[schemars(extend("operator" = true))]
     pub credentials: Option<PathBuf>,
     /// Waiting times after each transmission of a request over UDP, 1 to 8 of at most 10 s each.
     /// After the last one, the request has failed. Default: 500 ms, 1 s, 2 s, 4 s (RFC 8489,

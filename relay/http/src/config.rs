@@ -19,22 +19,29 @@ pub const DEFAULT_LISTEN: SocketAddr =
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Whether relays and super-nodes serve content over HTTP. Default: true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Name of the film page, in its header, its feed and the previews of links. Default: "NSN".
+    #[schemars(extend("operator" = true))]
     pub name: String,
     /// TCP address for plain HTTP. Overridden by `--http-listen-addr`. Default: 127.0.0.1:9080, or
     /// a free port if that one is taken.
+    #[schemars(extend("operator" = true))]
     pub listen_addr: Option<SocketAddr>,
     /// TCP address for HTTPS, such as `[::]:443`. Needs `certificate` and `key`, or `acme`.
     /// Overridden by `--https-listen-addr`. Default: none.
+    #[schemars(extend("operator" = true))]
     pub https_listen_addr: Option<SocketAddr>,
     /// PEM file with the certificate chain. It is read again when it changes. Default: none.
+    #[schemars(extend("operator" = true))]
     pub certificate: Option<PathBuf>,
     /// PEM file with the private key of the certificate. Default: none.
+    #[schemars(extend("operator" = true))]
     pub key: Option<PathBuf>,
     /// Domain name or IP address of this node, for a certificate that has a wildcard or also names
     /// other machines. The node announces only this name, and its links begin with it. Ignored if
     /// the certificate is not valid for it. Default: none; the names in the certificate.
+    #[schemars(extend("operator" = true))]
     pub host: Option<String>,
     /// Certificates from an ACME server, such as Let's Encrypt.
     pub acme: crate::tls::acme::Config,
@@ -43,26 +50,32 @@ pub struct Config {
     /// Address at which viewers reach this node through a reverse proxy, such as
     /// `https://example.org/films`. A relay announces it to web pages, shared links begin with it,
     /// and `nsn-node doctor` says if it leads elsewhere. Default: none.
+    #[schemars(extend("operator" = true))]
     pub public_url: Option<PublicUrl>,
     /// Addresses of up to 32 accounts for failover: while this node is busy, full or drained, it
     /// sends viewers to their relays. The node's own account is always included, so `[]` selects
     /// only your own relays. Name only operators that you trust, since they see these viewers and
     /// can deceive them. Default: none; viewers are not sent elsewhere.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub partners: Option<Vec<String>>,
     /// URL whose DNS name points to this relay and to others, for failover, such as
     /// `https://films.example`. Shared links begin with this URL. While the relay does not serve,
     /// it closes its HTTPS port, so that players try the next relay. Default: none.
+    #[schemars(extend("operator" = true))]
     pub shared_url: Option<PublicUrl>,
     /// Whether the path `/` answers any client's JSON-RPC calls for signing, publishing and joining.
     /// Default: false.
+    #[schemars(extend("operator" = true))]
     pub json_rpc: bool,
     /// IP addresses and networks of reverse proxies on other machines or in other containers, such as
     /// `["172.17.0.0/16"]`. The limits of a viewer then apply to the address that the proxy sends in the
     /// header X-Forwarded-For. Proxies on this machine are always trusted. Default: none.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub trusted_proxies: TrustedProxies,
     /// Whether each HTTP request is written to the node's log, at level `info`. Addresses are
     /// shortened to /24 and /48. The access log, `shards.server.access_log`, has the requests of all
     /// protocols. Default: false.
+    #[schemars(extend("operator" = true))]
     pub access_log: bool,
     /// Time without requests after which a connection is closed. Default: 60 s.
     #[serde(with = "humantime_serde")]

@@ -55,6 +55,7 @@ pub struct Quic {
     /// keeps its rate when packets are lost without a queue. `bbr` overfills the queues of routers.
     /// Default: `loss_tolerant`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub congestion: Congestion,
     /// UDP payload size of the first packets, in bytes, until path MTU discovery finds a larger
     /// one. From 1,200 to 1,472; more than 1,452, the maximum of IPv6 over Ethernet, counts as

@@ -70,6 +70,7 @@ const MANIFEST_TIMEOUTS: ExchangeTimeouts =
 pub struct Config {
     /// Maximum rate at which assigned contents are fetched, in bytes per second; 0 disables the
     /// limit. Default: 32 MiB, so that 1 GB takes about half a minute.
+    #[schemars(extend("operator" = true))]
     pub bytes_per_second: u64,
     /// Maximum number of contents fetched in parallel, without offered ones. Default: 4.
     pub parallel: usize,

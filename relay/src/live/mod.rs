@@ -88,16 +88,20 @@ pub struct Config {
     /// Addresses of the accounts that may stream to this super-node from other machines. The
     /// super-node stores their recordings as films. Streams from this machine are always accepted.
     /// Default: none.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub accept: Vec<String>,
     /// Maximum number of streams that are sent to this super-node at a time. Default: 4.
     pub streams: usize,
     /// Maximum number of streams that this relay carries for viewers, each with up to 48 MiB in
     /// memory, or 70 MiB with further qualities and rewinding; 0 for none. Default: 16.
+    #[schemars(extend("operator" = true))]
     pub channels: usize,
     /// Maximum number of relays that get a stream from this node. Each relay uses as much upload
     /// bandwidth as all qualities of the stream together. Default: 32.
+    #[schemars(extend("operator" = true))]
     pub followers: usize,
     /// Maximum number of HTTP requests that play a stream or wait for it. Default: 8,192.
+    #[schemars(extend("follows_machine" = true))]
     pub waiting: usize,
     /// Maximum average rate of a stream with all its qualities, in bytes per second. Default:
     /// 1,250,000, which is 10 Mbit/s.

@@ -11,11 +11,14 @@ pub struct Config {
     /// Maximum concurrent prefetches. They never take more than half of `fill.parallel` from fills
     /// that a request waits for. Announced content gets two of them, or an eighth if that is more.
     /// Default: 16.
+    #[schemars(extend("follows_machine" = true))]
     pub parallel: usize,
     /// Maximum prefetch rate, in bytes per second; 0 for no limit. Default: 16 MiB.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub bytes_per_second: u64,
     /// Share of the cache for prefetched blobs that were not read yet, in percent; 0 disables
     /// prefetching. Default: 10.
+    #[schemars(extend("operator" = true))]
     pub cache_percent: u8,
     /// Utilisation in percent at which no new prefetch starts: the highest of requests, memory,
     /// bandwidth and scheduling delay. From `server.shed_prefetch_above` on, queued and running
@@ -26,6 +29,7 @@ pub struct Config {
     /// announced content waits while `idle_below` percent are in use. Set it to the real capacity:
     /// an uplink that always sends more than this counts as full. Default: 12,500,000, which is 100
     /// Mbit/s.
+    #[schemars(extend("operator" = true))]
     pub line_bytes_per_second: u64,
     /// Time after which an unread prefetch counts as wasted. Default: 24 h.
     #[serde(with = "humantime_serde")]
@@ -42,6 +46,7 @@ pub struct Config {
     pub min_score: u16,
     /// Maximum bytes prefetched per account and hour because of its announcements, over all its
     /// keys; 0 disables these prefetches. Default: 256 MiB.
+    #[schemars(extend("operator" = true))]
     pub account_bytes: u64,
     /// Maximum accounts with a budget in use. While the table is full, announcements of other
     /// accounts are refused. Default: 1,000 of about 250 bytes, 250 KB.

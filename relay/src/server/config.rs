@@ -23,6 +23,7 @@ pub struct Config {
     /// UDP address to listen on; port 0 selects a free port. `[::]` stands for all IPv6 and IPv4
     /// addresses. Overridden by `--shard-listen-addr`. Default: `[::]:9003`, or 0.0.0.0:9003 on a
     /// host without IPv6.
+    #[schemars(extend("operator" = true))]
     pub listen_addr: SocketAddr,
     /// Listens on a free port if that of `listen_addr` is taken. Set on development and local chains,
     /// where several nodes run on one machine.
@@ -31,8 +32,10 @@ pub struct Config {
     /// Number of UDP sockets at `listen_addr`, from 1 to 64. Each has its own task that receives
     /// packets, and up to 3 MB of memory for them. Systems other than Linux use one. Default: the
     /// number of cores, at most 16.
+    #[schemars(extend("operator" = true))]
     pub sockets: usize,
     /// Maximum open connections. Each holds at most 64 KiB of unread requests. Default: 4,096.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub max_connections: u32,
     /// Maximum of connections and requests together, since each may need a file descriptor. No setting:
     /// the node derives it.
@@ -41,6 +44,7 @@ pub struct Config {
     /// Maximum open connections per client address (IPv6: per /64); 0 for no limit. Default: 64,
     /// which applies once half of `max_connections` are open, since many viewers may share an
     /// address; any other value always applies.
+    #[schemars(extend("operator" = true))]
     pub connections_per_source: u32,
     /// Replaces the default of `connections_per_source` while connections are not scarce; 0 for no
     /// limit. No setting: the node derives it.
@@ -50,6 +54,7 @@ pub struct Config {
     /// and 1,000 while the scheduling delay is below `late_at_most`, so that all viewers can return
     /// after a restart; any other value always applies. If this key is not set and
     /// `max_connections` is above 4,096, that is the burst, and the rate grows with the cores.
+    #[schemars(extend("operator" = true))]
     pub connections_per_second: u32,
     /// Replaces the default of `connections_per_second` while the CPU is not overloaded. No setting: the
     /// node derives it.
@@ -58,8 +63,10 @@ pub struct Config {
     /// Maximum new connections per second from one client address (IPv6: one /64), which is also
     /// the burst; 0 for no limit. Default: 10, and 100 while the scheduling delay is below
     /// `late_at_most`; any other value always applies.
+    #[schemars(extend("operator" = true))]
     pub connections_per_second_per_source: u32,
     /// Client addresses whose connection rate is tracked. Default: 10,000, about 1 MB.
+    #[schemars(extend("follows_machine" = true))]
     pub source_table: usize,
     /// Concurrent handshakes from which on new connections must validate their address first (QUIC
     /// Retry). That costs them a round trip and keeps spoofed addresses from using up the rates
@@ -69,16 +76,20 @@ pub struct Config {
     pub max_streams: u32,
     /// Maximum concurrent requests of all connections; further ones are refused as busy. Default:
     /// 8,192 of about 8 KiB each, 64 MiB in total.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub max_requests: usize,
     /// Maximum concurrent requests per client address (IPv6: per /64), and a sixteenth of that once
     /// half of `max_requests` are in use; 0 for no limit. Default: 2,048.
+    #[schemars(extend("operator" = true))]
     pub requests_per_source: u32,
     /// Maximum rate of response bodies to all viewers together, in bytes per second; 0 for no
     /// limit. When it is reached, viewers share it fairly. They share a full uplink without this
     /// setting too. Default: 0.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub bytes_per_second: u64,
     /// Maximum rate of response bodies to one viewer, in bytes per second; 0 for no limit. Default:
     /// 0.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub bytes_per_second_per_viewer: u64,
     /// Burst of one viewer after a pause, as the time in which its own rate would deliver it.
     /// Default: 2 s.
@@ -87,9 +98,11 @@ pub struct Config {
     pub viewer_burst: Duration,
     /// Viewers whose rate is tracked, not counting those with queued data, and as many that are
     /// remembered as served. Default: 10,000, about 4 MB.
+    #[schemars(extend("follows_machine" = true))]
     pub viewer_table: usize,
     /// Bandwidth share of a viewer whose account has the best reputation, in percent of the share
     /// of an unknown viewer. It grows linearly between the scores 500 and 1,000. Default: 200.
+    #[schemars(extend("operator" = true))]
     pub known_weight: u32,
     /// Minimum useful rate per viewer, in bytes per second. Bandwidth counts as fully used once
     /// `bytes_per_second` or the uplink cannot give each active viewer this rate. Default: 125,000,
@@ -104,9 +117,11 @@ pub struct Config {
     /// Utilisation in percent at which prefetches are refused: the highest of requests, memory,
     /// bandwidth, scheduling delay and, for blobs that need a fill, fills. 0 disables it. Default:
     /// 75.
+    #[schemars(extend("operator" = true))]
     pub shed_prefetch_above: u8,
     /// Utilisation in percent at which viewers that were not served yet are refused: the highest of
     /// requests, memory, bandwidth, scheduling delay and connections. 0 disables it. Default: 90.
+    #[schemars(extend("operator" = true))]
     pub shed_viewers_above: u8,
     /// Time after which a viewer refused because of `shed_viewers_above` should retry. Default: 5
     /// s.
@@ -120,6 +135,7 @@ pub struct Config {
     /// account a quarter; one blob is always allowed. When memory runs out, the largest holder
     /// loses a blob that no request has joined for 5 s, or 5 s per MiB if that is longer. Default:
     /// 256 MiB.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub body_memory: u64,
     /// Time a request waits for memory before it is refused as busy. Default: 1 s.
     #[serde(with = "humantime_serde")]
@@ -134,6 +150,7 @@ pub struct Config {
     /// to an account. Default: 30 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub idle_timeout: Duration,
     /// Maximum time from the opening of a stream to the complete request. Default: 5 s.
     #[serde(with = "humantime_serde")]
@@ -157,9 +174,11 @@ pub struct Config {
     pub retry_after: Duration,
     /// Maximum unacknowledged data per connection, in bytes. Viewers on the internet also get at
     /// most half of it, and three congestion windows, for each priority. Default: 8 MiB.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub send_window: u64,
     /// Size of each socket's buffers in each direction, in bytes. The system may allow less, which
     /// is reported as the problem `socket_buffer`. Default: 4 MiB.
+    #[schemars(extend("operator" = true))]
     pub socket_buffer: usize,
     /// Settings of the QUIC transport.
     pub quic: Quic,

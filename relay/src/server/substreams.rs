@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 #[serde(default, deny_unknown_fields)]
 pub struct SubstreamsConfig {
     /// Whether requests over the overlay are served. Default: true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Maximum concurrent requests over the overlay; further ones are refused as busy. They count
     /// towards `server.max_requests` too. Default: 1,024.
@@ -39,6 +40,7 @@ pub struct SubstreamsConfig {
     pub remembered: usize,
     /// Maximum rate of response bodies through circuit relays, for all peers together, in bytes per
     /// second; 0 for no limit. Default: 2 MiB.
+    #[schemars(extend("operator" = true))]
     pub circuit_bytes_per_second: u64,
 }
 

@@ -13,8 +13,10 @@ pub struct Config {
     /// limit. When it is reached, the shard service drains and serves nothing until the next month.
     /// Packet headers and other traffic of the node come on top, so leave a tenth of what the
     /// provider allows. Default: 0.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub monthly_bytes: u64,
     /// Day on which a month begins, from 1 to 28. Default: 1.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub month_begins: u32,
     /// Another rate at some hours of the day, also after a change to or from daylight saving time.
     pub hours: Hours,
@@ -27,14 +29,17 @@ pub struct Hours {
     /// Time of day from which on the rate applies, such as "08:00". Default: "00:00".
     #[serde(with = "time_of_day")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub from: NaiveTime,
     /// Time of day at which it ends, such as "18:00"; on the next day if it is before `from`. The
     /// same time as `from` disables the rate. Default: "00:00".
     #[serde(with = "time_of_day")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub to: NaiveTime,
     /// Maximum rate of response bodies to all viewers together in these hours, in bytes per second,
     /// instead of `server.bytes_per_second`; 0 for no limit. Default: 0.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub bytes_per_second: u64,
 }
 

@@ -62,10 +62,12 @@ use std::time::Duration;
 pub struct Config {
     /// Maximum number of parallel disk operations of each store. Each holds at most one blob, of up to
     /// 16 MiB. Default: 8.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub parallel: usize,
     /// Files that each store keeps open after reading, with their hashes. Each needs a file
     /// descriptor, and 4 KiB of memory for each MiB of its length.
     /// Default: 256.
+    #[schemars(extend("follows_machine" = true))]
     pub open_files: usize,
     /// Damaged files that the cache keeps in its `quarantine` folder for inspection; further ones
     /// are deleted. The default needs up to 256 MiB of disk. The origin keeps all of its damaged
@@ -74,14 +76,17 @@ pub struct Config {
     /// Maximum number of blobs in the origin; a file that would exceed it is not published. A
     /// million hold about 1 TB with shards of 1 MiB, and use about 100 MB of memory. Default:
     /// 1,000,000.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub origin_blobs: usize,
     /// Maximum number of contents in the origin; beyond it, nothing is published. Each uses up
     /// to 500 bytes of memory. Default: 100,000.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub origin_contents: usize,
     /// Disk space that origin and cache leave free, in bytes. The chain's database needs it: the
     /// node ends when less than 64 MiB are free, and does not start before there is more. Must be
     /// less than `cache.free_headroom`, or a cache that fills the disk cannot replace anything.
     /// Default: 512 MiB.
+    #[schemars(extend("operator" = true))]
     pub reserve: u64,
     /// Age from which reading a cached file updates its modification time. The cache restores its
     /// order of use from these times after a restart. Default: 1 hour.

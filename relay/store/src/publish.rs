@@ -33,12 +33,14 @@ use tokio_util::sync::CancellationToken;
 pub struct Config {
     /// Length of a shard in bytes, from 64 KiB to 16 MiB; the last one of a content may be shorter.
     /// Default: 1 MiB.
+    #[schemars(extend("operator" = true))]
     pub shard_len: u32,
     /// Number of shards that are read and hashed in parallel, per publication. They are held in
     /// memory, beside up to 16 MiB that wait to be written together. Default: 4.
     pub parallel: usize,
     /// Maximum number of parallel publications. Up to 1,024 more wait for their turn; further ones
     /// are refused. Default: 2.
+    #[schemars(extend("operator" = true))]
     pub publishes: usize,
 }
 

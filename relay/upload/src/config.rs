@@ -17,17 +17,21 @@ pub struct Config {
     /// Disk space for unfinished uploads, in bytes; 0 disables uploads. One invitation or account
     /// may use half of this space, so 20 GiB allow files of up to 10 GiB. A validator cannot accept
     /// uploads. Default: 0.
+    #[schemars(extend("operator" = true))]
     pub room: u64,
     /// Accounts that may use this node as a gateway: they upload their registered films here, and
     /// the node passes the films on to the storage nodes. `["*"]` allows all accounts. Default:
     /// none.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub accounts: Vec<String>,
     /// Rate of all uploads together, in bytes per second, at least 64 KiB. They share it equally.
     /// Default: 32 MiB.
+    #[schemars(extend("operator" = true))]
     pub bytes_per_second: u64,
     /// Whether each upload is announced on the gossip topic `video`, like a film of `content publish`.
     /// dApps then learn of it, and relays may prefetch it, also if it was sent by mistake. Default:
     /// false.
+    #[schemars(extend("operator" = true))]
     pub announce: bool,
 }
 

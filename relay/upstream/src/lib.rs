@@ -107,6 +107,7 @@ pub struct Config {
     /// `/ip4/ADDRESS/udp/PORT/quic-v1/p2p/PEER_ID`. Several addresses of one peer are tried in
     /// turn. At most 64. Default: none.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true))]
     pub super_nodes: Vec<Address>,
     /// Maximum sibling relays that are asked whether they hold a blob. Default: 8, as many as are
     /// named to viewers.
@@ -120,6 +121,7 @@ pub struct Config {
     /// Streams over the overlay, the alternative path to sources.
     pub overlay: OverlayConfig,
     /// Maximum peers with a pooled connection. Default: 64.
+    #[schemars(extend("operator" = true))]
     pub max_connections: usize,
     /// Time within which a fetch, including the directory lookup, must complete or receive another
     /// eighth of the blob. It starts again after each eighth, and while the source delivers as much of
@@ -173,6 +175,7 @@ pub struct Config {
     /// Memory for blobs that are being fetched or not yet written to disk, in bytes. Each blob
     /// briefly needs its length once more while it is assembled. A sixteenth more keeps the verified
     /// parts of unfinished fetches. Default: 256 MiB.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub memory: u64,
 }
 

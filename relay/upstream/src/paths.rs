@@ -27,6 +27,7 @@ use std::{
 #[serde(default, deny_unknown_fields)]
 pub struct OverlayConfig {
     /// Whether sources are asked over the overlay if their own port is unreachable. Default: true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Head start of the preferred path over the other one. Default: 300 ms, a handshake around the
     /// world.

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// Whether this node audits and reports while it is a validator. Default: true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Probes per subject and window, 1 to 15; storage nodes always get 3. Default: 3.
     pub probes: u8,

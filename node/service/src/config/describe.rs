@@ -1,10 +1,10 @@
 //! Formats settings with their descriptions, for `nsn-node config` and `docs/settings.md`.
 
 use super::limits::{ExplicitKeys, LIMITS, Machine, derive, is_limit};
-use super::{Error, Settings, schema::tables};
-
-/// Paths of the settings that operators need, one in each line. All others are expert settings.
-const OPERATOR: &str = include_str!("operator.txt");
+use super::{
+    Error, Settings,
+    schema::{Mark, tables},
+};
 
 /// Beginnings of `docs/settings.md` and `docs/settings-expert.md`.
 const INTRODUCTION: &str = include_str!("introduction.md");
@@ -95,8 +95,8 @@ fn comment(text: &str) -> String {
 }
 
 /// Whether only experts need the setting at `path`.
-pub(super) fn is_expert(path: &str) -> bool {
-    !OPERATOR.lines().any(|operator| operator == path)
+fn is_expert(path: &str) -> bool {
+    !Mark::Operator.is_on(path)
 }
 
 #[cfg(test)]
@@ -149,15 +149,6 @@ mod tests {
             "there are {count} expert settings: make the new one a constant"
         );
         assert_eq!(count, EXPERT_SETTINGS, "lower EXPERT_SETTINGS");
-    }
-
-    #[test]
-    fn operator_settings_exist() {
-        let tables = tables(&Settings::default()).unwrap();
-        for operator in OPERATOR.lines() {
-            let mut settings = tables.iter().flat_map(|table| &table.settings);
-            assert!(settings.any(|setting| setting.path == operator), "{operator}");
-        }
     }
 
     #[test]

@@ -9,24 +9,7 @@ use crate::config::{
     limits::{self, ExplicitKeys, Machine},
 };
 
-/// Names of the settings that [`copy`] sets.
-pub(crate) const KEYS: [&str; 13] = [
-    "http.partners",
-    "http.trusted_proxies",
-    "http.upload.accounts",
-    "overlay.bootstrap.bootnodes",
-    "shards.cache.capacity",
-    "shards.live.accept",
-    "shards.server.bytes_per_second",
-    "shards.server.bytes_per_second_per_viewer",
-    "shards.traffic.monthly_bytes",
-    "shards.traffic.month_begins",
-    "shards.traffic.hours.from",
-    "shards.traffic.hours.to",
-    "shards.traffic.hours.bytes_per_second",
-];
-
-/// Copies the settings [`KEYS`].
+/// Copies the settings that are marked as reloadable.
 pub(crate) fn copy(from: &Settings, to: &mut Settings) {
     to.http.partners.clone_from(&from.http.partners);
     to.http.trusted_proxies.clone_from(&from.http.trusted_proxies);

@@ -40,28 +40,35 @@ use self::{file::SettingsFile, limits::ExplicitKeys};
 pub struct Settings {
     /// Whether this node is a super-node, which stores published content permanently and serves it.
     /// Default: false.
+    #[schemars(extend("operator" = true))]
     pub super_node: bool,
     /// Whether this node is a relay, which caches content and serves it to viewers. Default: false.
+    #[schemars(extend("operator" = true))]
     pub relay: bool,
     /// Whether this node stays out of the overlay. Excludes `relay` and `super_node`, which need
     /// its directory. Default: false.
+    #[schemars(extend("operator" = true))]
     pub no_overlay: bool,
     /// Region of this node: 1 to 32 characters of `a-z`, `0-9` and `-`. Default: none; a relay then
     /// uses the region of the nearest super-node.
     #[schemars(with = "Option<String>")]
+    #[schemars(extend("operator" = true))]
     pub region: Option<Region>,
     /// What to do when an off-chain service fails: `degrade` restarts the service and
     /// keeps the node running, `exit` stops the node. Default: `degrade`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub service_failure: ServiceFailure,
     /// Number of threads for the off-chain services, at least 1. Where they compete with
     /// the chain for a core, the chain gets three quarters of it. Default: half of the cores on a
     /// validator, all of them on other nodes, and at least 2.
+    #[schemars(extend("follows_machine" = true))]
     pub service_threads: usize,
     /// Maximum time that the services may take to shut down. The shutdown of the whole process is
     /// limited to 60 s. Default: 20 s.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub drain_limit: Duration,
     /// Interval at which one of the contents stored by this node is announced again, each in turn,
     /// for nodes that have joined since; at least 1 s. Default: 10 min; at most 10 s on dev and

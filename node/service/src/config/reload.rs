@@ -4,10 +4,9 @@ use sc_service::Configuration;
 use serde_json::Value;
 use tokio::{signal::unix::Signal, sync::watch};
 
-use crate::{
-    config::limits::ExplicitKeys,
-    config::live,
-    config::{Args, ChainDefaults, EffectiveSettings, Error, Settings},
+use super::{
+    Args, ChainDefaults, EffectiveSettings, Error, Settings, limits::ExplicitKeys, live,
+    schema::Mark,
 };
 
 /// Reads the settings again on request.
@@ -66,7 +65,7 @@ impl Reloader {
         changed.dedup();
 
         let (applied, later): (Vec<String>, Vec<String>) =
-            changed.into_iter().partition(|key| live::KEYS.contains(&key.as_str()));
+            changed.into_iter().partition(|key| Mark::Reloadable.is_on(key));
         if applied.is_empty() && later.is_empty() {
             tracing::info!(target: "nsn::services", "settings read again on SIGHUP: nothing has changed");
             return;
@@ -113,7 +112,7 @@ fn compare(path: &str, old: &Value, new: &Value, changed: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{collections::BTreeSet, fs};
 
     use super::*;
 
@@ -147,11 +146,24 @@ mod tests {
     }
 
     #[test]
-    fn live_settings_exist() {
-        let settings = serde_json::to_value(Settings::default()).unwrap();
-        for key in live::KEYS {
-            let pointer = format!("/{}", key.replace('.', "/"));
-            assert!(settings.pointer(&pointer).is_some(), "{key}");
-        }
+    fn exactly_the_marked_settings_are_copied() {
+        let text = r#"
+            overlay.bootstrap.bootnodes = ["/dnsaddr/example.org"]
+            [http]
+            partners = ["account"]
+            trusted_proxies = ["192.0.2.1"]
+            upload.accounts = ["account"]
+            [shards]
+            cache = { capacity = 1, writers = 1 }
+            live.accept = ["account"]
+            server = { bytes_per_second = 1, bytes_per_second_per_viewer = 1 }
+            traffic.monthly_bytes = 1
+            traffic.month_begins = 2
+            traffic.hours = { from = "01:00", to = "02:00", bytes_per_second = 1 }
+        "#;
+        let mut copied = Settings::default();
+        live::copy(&toml::from_str(text).unwrap(), &mut copied);
+        let changed = changed_keys(&Settings::default(), &copied);
+        assert_eq!(BTreeSet::from_iter(changed), Mark::Reloadable.paths());
     }
 }

@@ -1,17 +1,63 @@
 //! All settings in the order of their declaration, with descriptions, types and defaults. The
 //! descriptions are the doc comments of the settings, which `schemars` puts into a JSON schema.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 
-use super::limits::is_limit;
 use super::{Error, Settings};
 
-/// End of the description of each setting that follows the machine.
-const LIMIT_NOTE: &str =
-    "\nThe default is adapted to the machine, unless the settings file has this key.";
+static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
+    let settings = SchemaSettings::default().with(|schema| schema.inline_subschemas = true);
+    settings.into_generator().into_root_schema_for::<Settings>().to_value()
+});
+
+/// A property of a setting. It is declared at the field, as in `#[schemars(extend("operator" = true))]`.
+#[derive(Clone, Copy)]
+pub(super) enum Mark {
+    /// Operators need the setting. All others are expert settings.
+    Operator,
+    /// A reload applies it.
+    Reloadable,
+    /// Its default follows the machine.
+    FollowsMachine,
+}
+
+impl Mark {
+    /// Its keyword in the schema.
+    fn keyword(self) -> &'static str {
+        match self {
+            Self::Operator => "operator",
+            Self::Reloadable => "reloadable",
+            Self::FollowsMachine => "follows_machine",
+        }
+    }
+
+    /// Whether the setting at `path` has this mark.
+    pub(super) fn is_on(self, path: &str) -> bool {
+        let schema =
+            path.split('.').try_fold(&*SCHEMA, |table, key| table.get("properties")?.get(key));
+        schema.is_some_and(|schema| schema.get(self.keyword()).is_some())
+    }
+
+    /// The paths of all settings with this mark.
+    #[cfg(test)]
+    pub(super) fn paths(self) -> std::collections::BTreeSet<String> {
+        let tables = tables(&Settings::default()).unwrap();
+        let paths = tables.into_iter().flat_map(|table| table.settings).map(|it| it.path);
+        paths.filter(|path| self.is_on(path)).collect()
+    }
+}
+
+/// The sentences that marks add to a description.
+const NOTES: [(Mark, &str); 2] = [
+    (
+        Mark::FollowsMachine,
+        "\nThe default is adapted to the machine, unless the settings file has this key.",
+    ),
+    (Mark::Reloadable, "\nA reload applies it, without a restart."),
+];
 
 /// A table of the settings file, without its subtables.
 pub(super) struct Table {
@@ -37,14 +83,10 @@ pub(super) struct Setting {
 
 /// Lists all tables, each before its subtables.
 pub(super) fn tables(settings: &Settings) -> Result<Vec<Table>, Error> {
-    let schema = SchemaSettings::default()
-        .with(|schema| schema.inline_subschemas = true)
-        .into_generator()
-        .into_root_schema_for::<Settings>();
     let values = toml::Table::try_from(settings).map_err(Error::print)?;
     let defaults = toml::Table::try_from(Settings::default()).map_err(Error::print)?;
     let mut tables = Vec::new();
-    add_table(&mut tables, String::new(), schema.as_value(), &values, &defaults)?;
+    add_table(&mut tables, String::new(), &SCHEMA, &values, &defaults)?;
     Ok(tables)
 }
 
@@ -76,7 +118,7 @@ fn add_table(
                 subtables.push((path, schema, values, defaults));
             }
             (value, default) => settings.push(Setting {
-                description: description(schema) + if is_limit(&path) { LIMIT_NOTE } else { "" },
+                description: description(schema) + &notes(&path),
                 path,
                 toml: match value {
                     Some(value) => toml::to_string_pretty(&BTreeMap::from([(key, value)]))
@@ -94,6 +136,10 @@ fn add_table(
         add_table(tables, path, schema, values, defaults)?;
     }
     Ok(())
+}
+
+fn notes(path: &str) -> String {
+    NOTES.iter().filter(|(mark, _)| mark.is_on(path)).map(|(_, note)| *note).collect()
 }
 
 /// Appends a key to a path, which is empty for the top level.

@@ -27,23 +27,29 @@ pub struct Config {
 pub struct RelayServerConfig {
     /// Whether this node relays connections for other peers while it is directly reachable.
     /// Default: true.
+    #[schemars(extend("operator" = true))]
     pub enabled: bool,
     /// Maximum number of reservations of other peers at this node. Takes 1 KB each. Default: 256.
+    #[schemars(extend("operator" = true))]
     pub max_reservations: usize,
     /// Lifetime of a reservation unless it is renewed, 1 min to 7 days. Default: 1 h.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub reservation_lasts: Duration,
     /// Maximum number of concurrent circuits through this node. Takes 20 KB each. Default: 512.
+    #[schemars(extend("operator" = true))]
     pub max_circuits: usize,
     /// Maximum number of concurrent circuits from and to one peer, checked when it opens one.
     /// Default: 32.
+    #[schemars(extend("operator" = true))]
     pub max_circuits_per_peer: usize,
     /// Maximum data volume of a circuit in both directions together, in bytes. Default: 256 MiB.
+    #[schemars(extend("operator" = true))]
     pub max_circuit_bytes: u64,
     /// Maximum duration of a circuit, 1 min to 7 days. Default: 2 h.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub max_circuit_lasts: Duration,
     /// Maximum rate at which one source (an IPv4 address or IPv6 /64) may open circuits, per
     /// minute. The burst is one minute's quota. Many peers may share an address behind a NAT.
@@ -66,12 +72,15 @@ pub struct RelayClientConfig {
     /// When this node keeps reservations at circuit relays: `auto` (while it has no direct
     /// address), `always` or `never`. Default: `auto`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub enabled: ReservationMode,
     /// Number of reservations, each at a different circuit relay; 1 to 4. Default: 2.
+    #[schemars(extend("operator" = true))]
     pub reservations: usize,
     /// Whether only bootnodes and peers bound to an account that is not graylisted are used as
     /// relays: `auto` (only if `address_policy` is `global`), `on` or `off`. Default: `auto`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub bound_only: AutoSwitch,
     /// Time without a direct address after which reservations are requested. With 0 the node's
     /// first directory records already contain circuit addresses. Default: 0 s.

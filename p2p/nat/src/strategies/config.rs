@@ -18,6 +18,7 @@ pub struct Config {
     /// `direct` is required, and `punch` and `turn` need `relay`. Default: `["direct", "punch",
     /// "turn", "relay"]`.
     #[schemars(with = "Vec<String>")]
+    #[schemars(extend("operator" = true))]
     pub order: Vec<Strategy>,
     /// Delay between the strategies in `order`. Default: 300 ms.
     #[serde(with = "humantime_serde")]

@@ -66,9 +66,11 @@ pub struct Config {
     /// Domain names and IP addresses for the certificate, each reachable at port 443 of this node.
     /// `auto` stands for the public IPv4 address, once a peer has reached that port there.
     /// Setting them accepts the terms of the ACME server. Default: none.
+    #[schemars(extend("operator" = true))]
     pub names: Vec<String>,
     /// Mail address of the account at the ACME server. Let's Encrypt sends no warnings to it.
     /// Default: none.
+    #[schemars(extend("operator" = true))]
     pub email: Option<String>,
     /// Address of the ACME server's directory. Default: Let's Encrypt.
     pub directory: String,

@@ -11,20 +11,25 @@ pub struct AccessLogConfig {
     /// What to log: a line for each request (`requests`), a summary of each minute with requests
     /// (`minutes`), or nothing (`none`). Default: `requests` if `file` is set, otherwise `none`.
     #[schemars(with = "Option<String>")]
+    #[schemars(extend("operator" = true))]
     pub lines: Option<LogLines>,
     /// File to which the lines are appended, such as `/var/log/nsn/access.log`. It is created when
     /// it does not exist, also after log rotation has moved it. Default: none, which writes the
     /// lines to the node's log at level `info`.
+    #[schemars(extend("operator" = true))]
     pub file: Option<PathBuf>,
     /// Format of the lines. `text` is the combined log format of web servers with further fields at
     /// the end; `json` is one object in each line. Default: `text`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub format: LogFormat,
     /// Whether the addresses of clients are shortened to /24, and to /48 for IPv6. Default: true.
+    #[schemars(extend("operator" = true))]
     pub mask_addresses: bool,
     /// Whether the lines of HTTP requests have the headers Referer, without its query, and
     /// User-Agent. They show which sites and crawlers use the traffic, but also say more about
     /// viewers. Default: false.
+    #[schemars(extend("operator" = true))]
     pub referrer_and_agent: bool,
 }
 

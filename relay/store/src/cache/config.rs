@@ -11,12 +11,15 @@ use std::time::Duration;
 pub struct Config {
     /// Capacity on disk, in bytes. Overridden by `--relay-cache-size` on the command line. Default:
     /// 10 GiB.
+    #[schemars(extend("operator" = true, "reloadable" = true))]
     pub capacity: u64,
     /// Capacity that remains when the disk fills up, in bytes; at most `capacity`. Nothing is
     /// written that would leave less than `store.reserve` of the disk free. Default: 1 GiB.
+    #[schemars(extend("operator" = true))]
     pub min_capacity: u64,
     /// Disk space to leave free, in bytes. If other programs use it, the cache shrinks, down to
     /// `min_capacity`. 0 disables this. Default: 1 GiB.
+    #[schemars(extend("operator" = true))]
     pub free_headroom: u64,
     /// Interval at which the free disk space is checked. Default: 30 s.
     #[serde(with = "humantime_serde")]
@@ -24,12 +27,15 @@ pub struct Config {
     pub resize_every: Duration,
     /// Maximum number of cached blobs. Each uses about 150 bytes of memory for the index.
     /// Default: 1,000,000.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub max_entries: usize,
     /// Eviction policy. `frequency` keeps the most requested blobs, `lru` the most recently used
     /// ones. Default: `frequency`.
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub policy: PolicyKind,
     /// Memory for cached blobs, in bytes. Default: 256 MiB.
+    #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub memory: u64,
     /// Maximum length of a blob in memory, in bytes. Default: 4 MiB.
     pub memory_blob: u32,
@@ -37,6 +43,7 @@ pub struct Config {
     /// correctness, since blobs never change. Default: 0.
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
+    #[schemars(extend("operator" = true))]
     pub ttl: Duration,
     /// Percentage of `capacity` that pinned blobs may use. Default: 25.
     pub pinned_percent: u8,
@@ -45,6 +52,7 @@ pub struct Config {
     /// Rate at which cached and published files are verified, in bytes per second, for each of the
     /// two. At the default, a pass takes 1.4 days for each TB; it goes on after a restart.
     /// 0 disables it. Default: 8 MiB.
+    #[schemars(extend("operator" = true))]
     pub scrub_rate: u64,
     /// Minimum time from the start of one verification pass to the next. Default: 24 h.
     #[serde(with = "humantime_serde")]

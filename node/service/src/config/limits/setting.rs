@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::Settings;
+use crate::config::{Settings, schema::Mark};
 
-/// A numeric setting that follows the machine.
+/// Access to a numeric setting that follows the machine, for the formulas.
 #[derive(Clone, Copy)]
 pub(crate) struct Limit {
     /// Its keys in the settings file, joined by dots.
@@ -55,7 +55,7 @@ pub(super) const ANNOUNCE_SHARDS: &str = "shards.announce.shards";
 
 /// Whether the setting at `path` follows the machine.
 pub(crate) fn is_limit(path: &str) -> bool {
-    LIMITS.iter().any(|limit| limit.path == path)
+    Mark::FollowsMachine.is_on(path)
 }
 
 /// Converts a number, or returns `max` if it does not fit.

@@ -1,10 +1,12 @@
 //! Tests of the derived limits, on described machines.
 
+use std::collections::BTreeSet;
+
 use nsn_primitives::limits::Limits;
 use proptest::{collection::vec, option, prelude::*, test_runner::RngSeed};
 
 use super::{derive::committed_memory, setting::*, *};
-use crate::config::{Args, EffectiveSettings};
+use crate::config::{Args, EffectiveSettings, schema::Mark};
 
 const GB: u64 = 1_000_000_000;
 const TB: u64 = 1000 * GB;
@@ -150,6 +152,12 @@ prop_compose! {
     ) -> Machine {
         Machine { memory, descriptors, cores, origin_disk, cache_disk: None, is_validator }
     }
+}
+
+#[test]
+fn formulas_reach_the_marked_settings() {
+    let reached: BTreeSet<_> = LIMITS.iter().map(|limit| limit.path.to_owned()).collect();
+    assert_eq!(reached, Mark::FollowsMachine.paths());
 }
 
 prop_compose! {
