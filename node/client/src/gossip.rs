@@ -5,7 +5,7 @@ use std::{num::NonZeroU64, time::Duration};
 use clap::{Args, Subcommand};
 use jsonrpsee::rpc_params;
 use nsn_base::input::{HexError, parse_hex};
-use nsn_p2p::gossip::Topic;
+use nsn_p2p::gossip::{Topic, USER_PROOF_LEN};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sp_core::Bytes;
@@ -37,6 +37,8 @@ pub enum Command {
     /// Each line has the author and the payload: as text if it is UTF-8, and otherwise in
     /// hexadecimal. The command outlasts a restart of the node, and says on standard error when
     /// messages may be missing.
+    ///
+    /// For a user's message, the line has the sender's account instead of the author, and no proof.
     Follow(Follow),
 }
 
@@ -103,6 +105,16 @@ struct Message {
     other_fields: Map<String, Value>,
 }
 
+impl Message {
+    /// Its line of output.
+    fn describe(&self) -> String {
+        let sender = self.other_fields.get("sender").and_then(Value::as_str);
+        let body = self.payload.split_last_chunk::<USER_PROOF_LEN>().map(|(body, _)| body);
+        let (name, bytes) = sender.zip(body).unwrap_or((&self.author, &self.payload));
+        format!("{} {}", escape(name), describe_payload(bytes))
+    }
+}
+
 /// What all pages so far have lost.
 #[derive(Default)]
 struct Losses {
@@ -145,7 +157,14 @@ impl Publish {
         let options = self.allow_no_peers.then(|| json!({ "allow_no_peers": true }));
 
         let rpc = Rpc::new(&self.node, PUBLISH_TIMEOUT)?;
-        rpc.call::<()>("p2p_v1_publish", rpc_params![topic, Bytes(payload), options]).await?;
+        let published =
+            rpc.call::<()>("p2p_v1_publish", rpc_params![topic, Bytes(payload), options]);
+        published.await.map_err(|error| match error {
+            Error::Refused(message) if message.contains("no connected peer") => {
+                Error::Refused(format!("{message}; to send it anyway, add --allow-no-peers"))
+            }
+            error => error,
+        })?;
         self.node.print(
             json!({ "topic": topic, "bytes": bytes }),
             format!("published {} on {topic}", size(bytes)),
@@ -187,9 +206,7 @@ impl Follow {
 
             let next = std::mem::take(&mut page.next);
             for message in losses.carry_into(page) {
-                let line =
-                    format!("{} {}", escape(&message.author), describe_payload(&message.payload));
-                self.node.print(json!(message), line)?;
+                self.node.print(json!(message), message.describe())?;
                 printed += 1;
                 if self.count.is_some_and(|count| count.get() == printed) {
                     return Ok(());

@@ -36,6 +36,7 @@ use crate::{
     stages::{Stage, Stages},
     supervisor::{self, BoxError, PanicInjection, Policy, ServiceSlot, supervise_task},
     threads::Threads,
+    users::{self, Intake, Senders},
 };
 
 /// Upper limit for draining a validator's services. After a restart it misses its blocks until this process has ended.
@@ -71,6 +72,7 @@ pub struct Metrics {
     chain_view: nsn_chain_view::Metrics,
     supervisor: supervisor::Metrics,
     overlay: nsn_p2p::Metrics,
+    users: users::Metrics,
 }
 
 impl Metrics {
@@ -83,6 +85,7 @@ impl Metrics {
             chain_view: nsn_chain_view::Metrics::register(registry)?,
             supervisor: supervisor::Metrics::register(registry)?,
             overlay: nsn_p2p::Metrics::register(registry)?,
+            users: users::Metrics::register(registry)?,
         })
     }
 }
@@ -159,20 +162,9 @@ impl Builder {
 
         let keys = Arc::new(ApplicationKeys::new(config.dht.record_ttl));
         let logs = (!settings.no_overlay).then(|| parts.logs.clone());
-        let handle = OverlayHandle::new(
-            parts.overlay.clone(),
-            logs,
-            Arc::clone(&keys),
-            parts.accounts.clone(),
-        );
-        let methods = MethodsBuilder::new(
-            Node {
-                problems: parts.problems.clone(),
-                failed_block_dials: discovery.failed_dials.clone(),
-                overlay: parts.overlay.clone(),
-            },
-            P2p::new(handle.clone(), parts.identity.clone(), genesis, threads.handle()),
-        )?;
+        let senders = Senders::new(parts.accounts.clone(), genesis);
+        let handle = OverlayHandle::new(parts.overlay.clone(), logs, Arc::clone(&keys), senders);
+        let methods = own_methods(&parts, &handle, &discovery, &config, metrics.users)?;
         let policy = Policy {
             on_failure: settings.service_failure,
             fatal: CancellationToken::new(),
@@ -270,6 +262,30 @@ impl Builder {
         let guard = threads.run(parts.drain_limit, shutdown, running).map_err(no_threads)?;
         Ok(Services { handle, methods, threads: parts.threads, guard, fatal })
     }
+}
+
+/// The overlay's own JSON-RPC methods.
+fn own_methods(
+    parts: &Parts,
+    handle: &OverlayHandle,
+    discovery: &Discovery,
+    config: &nsn_p2p::Config,
+    metrics: users::Metrics,
+) -> Result<MethodsBuilder, RegisterMethodError> {
+    let Parts { identity, threads, .. } = parts;
+    let node = Node {
+        problems: parts.problems.clone(),
+        failed_block_dials: discovery.failed_dials.clone(),
+        overlay: parts.overlay.clone(),
+    };
+    let users = Intake::new(
+        config.gossip.clone(),
+        identity.key(),
+        handle.clone(),
+        threads.clone(),
+        metrics,
+    );
+    MethodsBuilder::new(node, P2p::new(handle.clone(), identity.clone(), users, threads.clone()))
 }
 
 /// Completes the overlay's settings with the node's folder and the bootnodes of its chain.

@@ -6,7 +6,7 @@ use codec::Decode as _;
 use nsn_chain_view::{ChainView, settled};
 use nsn_p2p::OverlayKey;
 use nsn_types::{AccountId, Block};
-use pallet_reputation_runtime_api::ReputationApi;
+use pallet_reputation_runtime_api::{Earned, ReputationApi};
 use sc_client_api::{Backend, BlockchainEvents, StorageProvider};
 use sc_network::service::traits::NetworkService;
 use sc_network_sync::SyncingService;
@@ -47,10 +47,18 @@ impl<C, B: Backend<Block>> HostClient<B> for C where
 {
 }
 
-/// The state of the [settled] block.
+/// A block whose state is read.
+#[derive(Clone, Copy)]
+pub(crate) enum At {
+    /// The [settled] one.
+    Settled,
+    Best,
+}
+
+/// The state of the chain.
 pub(crate) trait State: Send + Sync {
     /// A value; `None` if there is none or the state is missing. Blocks the thread.
-    fn get(&self, key: Vec<u8>) -> Option<Vec<u8>>;
+    fn get(&self, key: Vec<u8>, at: At) -> Option<Vec<u8>>;
 }
 
 struct ClientState<C, B> {
@@ -59,8 +67,11 @@ struct ClientState<C, B> {
 }
 
 impl<C: HostClient<B>, B: Backend<Block>> State for ClientState<C, B> {
-    fn get(&self, key: Vec<u8>) -> Option<Vec<u8>> {
-        let at = settled(&*self.client).hash;
+    fn get(&self, key: Vec<u8>, at: At) -> Option<Vec<u8>> {
+        let at = match at {
+            At::Settled => settled(&*self.client).hash,
+            At::Best => self.client.info().best_hash,
+        };
         Some(self.client.storage(at, &StorageKey(key)).ok()??.0)
     }
 }
@@ -103,8 +114,21 @@ impl Accounts {
     /// The account that `key` is bound to at the settled block. Costs one database read.
     pub fn account_of(&self, key: &OverlayKey) -> Option<AccountId> {
         // Released runtimes have no API for it. The account is the first field of `pallet_reputation::Binding`.
-        let binding = self.state.get(map_key("Reputation", "Bound", key))?;
+        let binding = self.state.get(map_key("Reputation", "Bound", key), At::Settled)?;
         AccountId::decode(&mut binding.as_slice()).ok()
+    }
+
+    /// Whether an account exists, for which it usually needs the existential deposit.
+    pub(crate) fn exists(&self, account: &AccountId, at: At) -> bool {
+        self.state.get(map_key("System", "Account", account.as_ref()), at).is_some()
+    }
+
+    /// Whether an account is graylisted at the settled block. A read costs far less than the runtime API.
+    pub(crate) fn is_graylisted(&self, account: &AccountId) -> bool {
+        let stored =
+            self.state.get(map_key("Reputation", "ScoresOf", account.as_ref()), At::Settled);
+        let earned = stored.and_then(|bytes| Earned::decode(&mut bytes.as_slice()).ok());
+        earned.is_some_and(|it| it.scores_on(self.view.snapshot().finalized.day).graylisted())
     }
 
     /// Like [`Self::account_of`], in SS58 format. An unbound key costs no read.

@@ -44,6 +44,8 @@ pub enum ErrorKind {
     Full,
     /// Another failure, such as a restart of the overlay during the call. The call may succeed later.
     Other,
+    /// Peers would drop the message, since their clocks differ from this node's.
+    Clock,
 }
 
 impl Error {
@@ -78,6 +80,7 @@ impl Error {
             PublishError::NoPeers(_) => ErrorKind::NoPeers,
             PublishError::QueuesFull(_) | PublishError::Busy => ErrorKind::Busy,
             PublishError::Graylisted => ErrorKind::Graylisted,
+            PublishError::Clock { .. } => ErrorKind::Clock,
             PublishError::Failed(_) => ErrorKind::Other,
             PublishError::Closed(_) => return Self::not_running(),
         };

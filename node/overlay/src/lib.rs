@@ -56,6 +56,7 @@ mod settings;
 mod stages;
 mod supervisor;
 mod threads;
+mod users;
 
 pub use chain::{Host, HostClient};
 pub use error::{Error, ErrorKind};

@@ -32,6 +32,7 @@ use jsonrpsee::{
 };
 use metered::MeteredSocket;
 use nsn_base::{fair_pool::Permit, send_budget::SendBudget};
+use nsn_service::rpc::p2p::ClientAddress;
 use prometheus_endpoint::Registry;
 use rates::RateLimits;
 use refusals::Refusals;
@@ -209,6 +210,8 @@ async fn accept(
             let deny_unsafe = access.check(&request);
             request.extensions_mut().insert(deny_unsafe);
             request.extensions_mut().insert(quota.clone());
+            let client = ClientAddress(admitted.client(request.headers()));
+            request.extensions_mut().insert(client);
 
             let transport = if is_websocket { "ws" } else { "http" };
             let metrics =

@@ -21,8 +21,8 @@ const BAD_ARGUMENT: i32 = -33003;
 /// Duration of a flood. Without pacing, it would graylist an unbound author.
 const FLOOD: Duration = Duration::from_secs(15);
 
-/// Calls at a time: more than wait for the rate limit, and fewer than `publish_queue`.
-const CALLERS: usize = 60;
+/// Calls at a time: more than wait for the rate limit, and more than `publish_queue`.
+const CALLERS: usize = 80;
 
 /// Publishes on `tasks` in tight loops. Checks that each listener gets all accepted messages, refuses
 /// none, and holds nothing against the author. Returns their number.

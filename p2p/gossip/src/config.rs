@@ -1,6 +1,6 @@
 //! Settings of gossip.
 
-use crate::BuildError;
+use crate::{BuildError, UserPrefix};
 use nsn_base::setting_checks::{above_zero, require};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,11 @@ pub struct Config {
     /// js-libp2p drops them. Each peer then has one more signature to verify. Default: true.
     #[schemars(extend("operator" = true))]
     pub strict_sign: bool,
+    /// The prefixes under which users may send messages through this node, each after its topic,
+    /// such as `["tasks:chat/"]`. Each account of the chain can then send them in this node's name,
+    /// so list none whose readers trust the author. Default: none.
+    #[schemars(with = "Vec<String>", extend("operator" = true))]
+    pub user_prefixes: Vec<UserPrefix>,
     /// Maximum payload on the control topics, in bytes. Default: 1 MiB.
     pub control_max_payload: usize,
     /// Maximum payload on topic `video`, in bytes. Default: 16 MiB.
@@ -68,9 +73,9 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub max_skew: Duration,
-    /// Publish requests that may wait for the overlay's task; further ones are refused as busy.
-    /// Those that wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1
-    /// GiB if all have the largest payload.
+    /// Publish requests in the queue of the overlay's task. Further ones wait for room, and are
+    /// refused as busy after 5 s. Those that wait for the rate limit do not count. Default: 64.
+    /// Worst case: 64 * 16 MiB = 1 GiB if all have the largest payload.
     pub publish_queue: usize,
     /// Number of the newest received messages that readers of a control topic can get, and of this
     /// node's own; 0 leaves that to the log's size and age. Default: 0. Worst case, with a stalled
@@ -132,6 +137,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             strict_sign: true,
+            user_prefixes: Vec::new(),
             control_max_payload: 1 << 20,
             bulk_max_payload: 16 << 20,
             control_queue: 128,
@@ -179,6 +185,15 @@ impl Config {
             super::Channel::Control => self.control_max_payload,
             super::Channel::Bulk => self.bulk_max_payload,
         }
+    }
+
+    /// The time that a payload of `bytes` takes at the rate limit of an author.
+    pub fn time_at_rate_limit(&self, is_bound: bool, bytes: usize) -> Duration {
+        let factor = if is_bound { self.bound_times } else { 1 };
+        let rate = |unbound: u32| unbound.saturating_mul(factor).max(1);
+        let second = Duration::from_secs(1);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        (second / rate(self.unbound_messages)).max(second * bytes / rate(self.unbound_bytes))
     }
 
     /// Lifetime of this node's messages.

@@ -5,8 +5,15 @@ use super::{
 };
 use crate::{Closed, OverlayKey, PeerId};
 use libp2p::bytes::Bytes;
+use std::time::Duration;
 use thiserror::Error;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+
+/// Time for which a message waits for room in the queue of the overlay's task.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message that passed validation.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,6 +94,16 @@ pub enum PublishError {
     /// Peers ignore all messages of this node.
     #[error("peers ignore this node, since its account is graylisted: see `nsn-node doctor`")]
     Graylisted,
+    /// All neighbours would drop the message for its creation time.
+    #[error(
+        "peers would drop the message, since this node's clock is {} s {} theirs: synchronise the clocks (timedatectl set-ntp true)",
+        lead_secs.unsigned_abs(),
+        if *lead_secs < 0 { "behind" } else { "ahead of" }
+    )]
+    Clock {
+        /// Seconds by which this node's clock is ahead; negative if it is behind.
+        lead_secs: i64,
+    },
 }
 
 impl PublishError {
@@ -199,7 +216,9 @@ impl GossipHandle {
     ) -> Result<(), PublishError> {
         let (answer, answered) = oneshot::channel();
         let command = Command::Publish(Publication { topic, payload, mode, answer });
-        self.send(command, PublishError::Busy)?;
+        // A burst within the rate limit is longer than the queue.
+        let queued = timeout(QUEUE_TIMEOUT, self.commands.send(command)).await;
+        queued.map_err(|_| self.refuse(PublishError::Busy))?.map_err(|_| Closed)?;
         answered.await.map_err(|_| Closed)?
     }
 
@@ -210,18 +229,17 @@ impl GossipHandle {
     /// If the overlay is busy or not running.
     pub async fn explain_score(&self, peer: PeerId) -> Result<PeerScore, ExplainError> {
         let (answer, answered) = oneshot::channel();
-        self.send(Command::Explain { peer, answer }, ExplainError::Busy)?;
+        self.commands.try_send(Command::Explain { peer, answer }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => self.refuse(ExplainError::Busy),
+            mpsc::error::TrySendError::Closed(_) => Closed.into(),
+        })?;
         Ok(answered.await.map_err(|_| Closed)?)
     }
 
-    fn send<E: From<Closed>>(&self, command: Command, busy: E) -> Result<(), E> {
-        self.commands.try_send(command).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => {
-                self.metrics.commands_refused.with_label_values(&["gossip"]).inc();
-                busy
-            }
-            mpsc::error::TrySendError::Closed(_) => Closed.into(),
-        })
+    /// Counts a command that has found no room in the queue.
+    fn refuse<E>(&self, busy: E) -> E {
+        self.metrics.commands_refused.with_label_values(&["gossip"]).inc();
+        busy
     }
 
     /// Subscribes to new messages of a topic. A slow subscriber misses the oldest messages first.
@@ -260,7 +278,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_command_queue_returns_busy() {
+    async fn burst_waits_for_room_in_the_queue() {
+        let (handle, mut ends) = channels_of(&Config::default());
+        let calls = futures::future::join_all((0..1000).map(|_| handle.publish(Topic::Tasks, [])));
+        tokio::spawn(async move {
+            while let Some(Command::Publish(message)) = ends.commands.recv().await {
+                message.answer.send(Ok(())).unwrap();
+            }
+        });
+        assert!(calls.await.iter().all(Result::is_ok));
+    }
+
+    #[tokio::test]
+    async fn queue_that_stays_full_returns_busy() {
         let config = Config { publish_queue: 1, ..Config::default() };
         let (handle, ends) = channels_of(&config);
         let waiting = tokio::spawn({

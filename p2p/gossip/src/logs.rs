@@ -176,6 +176,11 @@ impl Logs {
         Page { deliveries, progress: cursor.progress }
     }
 
+    /// Whether the node has been without peers for so long that messages expire.
+    pub fn is_cut_off(&self, topic: Topic) -> bool {
+        lock(&self.0.logs.of(topic).state).log.is_cut_off
+    }
+
     /// The newest own messages within the limits, oldest first.
     fn newest_own(&self, max_messages: usize, max_bytes: usize) -> Vec<Saved> {
         let mut own = Vec::new();

@@ -181,6 +181,9 @@ pub(crate) struct Arrival {
     pub(crate) stored: Stored,
     /// Whether its author is bound to an account.
     pub(crate) is_bound: bool,
+    /// Whether this node is its author.
+    pub(crate) is_authored: bool,
+    /// Whether readers get it only on request. A user's message counts as received, so that the node's other users get it.
     pub(crate) is_own: bool,
     /// Whether its author is banned, so that only peers get it.
     pub(crate) is_hidden: bool,
@@ -395,7 +398,7 @@ impl MessageLog {
 
     /// This node's own messages.
     pub(crate) fn own(&self) -> impl Iterator<Item = &Arrival> {
-        self.entries.values().map(|entry| &entry.arrival).filter(|arrival| arrival.is_own)
+        self.entries.values().map(|entry| &entry.arrival).filter(|arrival| arrival.is_authored)
     }
 
     /// The memory that all messages take, in bytes.

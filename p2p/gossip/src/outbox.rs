@@ -52,6 +52,8 @@ pub enum Excess {
     Refuse,
     /// It waits for its turn.
     Wait,
+    /// Like `Refuse`, but already when half of the burst is used. The rest is left to other callers.
+    Yield,
 }
 
 /// An admitted message.
@@ -91,6 +93,8 @@ pub(crate) struct Outbox<T> {
     jitter: Duration,
     chain_lag: Duration,
     max_wait: Duration,
+    /// The part of the burst that [`Excess::Yield`] leaves.
+    reserve: Duration,
     lanes: ByTopic<Lane<T>>,
     /// The common limit of all unbound authors, as far as this node sees their messages.
     common: Bucket,
@@ -125,6 +129,7 @@ impl<T> Outbox<T> {
             jitter: JITTER.min(config.unbound_saved / 4),
             chain_lag: (config.heartbeat * CHAIN_LAG).min(config.unbound_saved / 2),
             max_wait: config.unbound_saved.saturating_mul(2),
+            reserve: config.unbound_saved / 2,
             lanes: ByTopic::new(lane),
             common: Bucket::empty(rates.common, now),
             bound_from: rights.is_bound.then_some(now),
@@ -190,7 +195,7 @@ impl<T> Outbox<T> {
     ) -> Result<(), PublishError> {
         let admitted = self.try_admit(topic, size, excess, now);
         let may_be_bound = self.is_syncing && self.bound_from.is_none();
-        if admitted.is_ok() || excess == Excess::Wait || !may_be_bound {
+        if admitted.is_ok() || excess != Excess::Refuse || !may_be_bound {
             return admitted;
         }
 
@@ -211,6 +216,14 @@ impl<T> Outbox<T> {
         self.check_size(topic, size)?;
 
         let rate = self.rates.of(self.bound_from.is_some());
+        if excess == Excess::Yield {
+            let earlier = now.checked_sub(self.reserve).unwrap_or(now);
+            let ready_at = self.lanes.of(topic).admitted.ready_at(rate, tokens(size), earlier);
+            if ready_at > earlier {
+                return Err(self.rate_limited(topic, ready_at - earlier));
+            }
+        }
+
         let ready_at = self.lanes.of(topic).admitted.ready_at(rate, tokens(size), now);
         if ready_at > now {
             self.lanes.of_mut(topic).keeps_margin_until = now + self.max_wait * 2;

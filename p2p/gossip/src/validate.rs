@@ -10,7 +10,7 @@
 //! Honest peers may disagree on the time and on the current validators; such messages are only
 //! ignored.
 
-use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic};
+use super::{Config, EnvelopeError, EnvelopeRef, Message, Topic, USER_MARKER};
 use crate::{
     OverlayKey, PeerId, Protocols, Reputation,
     envelope::{Header, MAX_SMALL_PAYLOAD, hash_prefix, is_signature_of, millis},
@@ -172,6 +172,10 @@ impl MessageValidator {
         Self { config: config.clone(), chain, own_key, reputation }
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
     pub(crate) fn chain(&self) -> &Protocols {
         &self.chain
     }
@@ -272,7 +276,9 @@ impl MessageValidator {
             pieces: pieces.map(Arc::new),
         };
         let is_bound = self.reputation.standing(&author).is_some();
-        Arrival { message, stored, is_bound, is_own: author == self.own_key, is_hidden: false }
+        let is_authored = author == self.own_key;
+        let is_own = is_authored && !message.payload.ends_with(&USER_MARKER);
+        Arrival { message, stored, is_bound, is_authored, is_own, is_hidden: false }
     }
 }
 

@@ -67,6 +67,7 @@ impl RunningOverlay {
             mode: dht.mode,
             routing_table: dht.routing_table,
             topics,
+            clock_lead_secs: self.gossip.clock_lead_secs(Instant::now(), unix_ms()),
         }
     }
 

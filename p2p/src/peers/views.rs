@@ -41,6 +41,9 @@ pub struct Status {
     pub routing_table: usize,
     /// Status of each gossip topic.
     pub topics: Vec<gossip::TopicStatus>,
+    /// Seconds by which this node's clock is ahead of most peers in its meshes, or behind if negative.
+    /// Null unless they drop its messages for that.
+    pub clock_lead_secs: Option<i64>,
 }
 
 /// A connected peer.

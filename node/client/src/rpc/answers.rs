@@ -44,6 +44,7 @@ pub(crate) struct Overlay {
     pub(crate) directory: Option<Directory>,
     pub(crate) lost_peers: u64,
     pub(crate) topics: Vec<GossipTopic>,
+    pub(crate) clock_lead_secs: Option<i64>,
 }
 
 /// State of a gossip topic.
@@ -128,6 +129,7 @@ pub(crate) struct Nat {
     /// `None` if no TURN server is used.
     pub(crate) turn: Option<Turn>,
     /// Set only without a node.
+    #[cfg_attr(test, schemars(skip))]
     pub(crate) routers: Vec<Router>,
 }
 
@@ -258,7 +260,6 @@ pub(crate) struct Turn {
 
 /// Answer of the router to a query that creates no port mapping.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Router {
     pub(crate) protocol: String,

@@ -4,9 +4,9 @@ use nsn_base::input::parse_padded_hex;
 use nsn_p2p::gossip::{self, Delivery, Filter, Item, Progress, Start, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
-use sp_core::Bytes;
+use sp_core::{Bytes, crypto::Ss58Codec as _};
 
-use crate::{chain::Accounts, error::Error};
+use crate::{error::Error, users::Senders};
 
 /// Maximum length of a prefix, in bytes.
 const MAX_PREFIX: usize = 256;
@@ -97,12 +97,21 @@ pub struct TopicMessage {
     /// could not catch up, or the node or its overlay has restarted.
     #[serde(default)]
     pub gap: bool,
+    /// The account that has signed this message as a user (SS58); null for a message of the author
+    /// itself, and for one that fails a check. The last 217 bytes of the payload are then its proof.
+    #[serde(default)]
+    pub sender: Option<String>,
+    /// With a sender, the hash of what it has signed, as `0x` and 64 hexadecimal digits. A message
+    /// that several nodes have published comes once for each, with the same id.
+    #[serde(default)]
+    pub id: Option<String>,
 }
 
 impl TopicMessage {
-    /// Costs one database read if the author is bound.
-    pub(crate) fn new(delivery: Delivery, accounts: &Accounts) -> Self {
+    /// Costs one database read if the author is bound, and two more for a sender.
+    pub(crate) fn new(delivery: Delivery, senders: &Senders) -> Self {
         let Delivery { message, progress } = delivery;
+        let sender = senders.of(&message);
         Self {
             topic: message.topic.label().to_owned(),
             author: message.author.to_string(),
@@ -110,9 +119,11 @@ impl TopicMessage {
             created_ms: message.created_ms,
             payload: Bytes(message.payload.to_vec()),
             missed: progress.missed,
-            account: accounts.address_of(&message.author_key),
+            account: senders.accounts.address_of(&message.author_key),
             position: progress.position.to_string(),
             gap: progress.has_gap,
+            sender: sender.as_ref().map(|it| it.account.to_ss58check()),
+            id: sender.map(|it| format!("0x{}", hex::encode(it.id))),
         }
     }
 
@@ -128,6 +139,8 @@ impl TopicMessage {
             account: None,
             position: progress.position.to_string(),
             gap: true,
+            sender: None,
+            id: None,
         }
     }
 }
@@ -136,7 +149,7 @@ impl TopicMessage {
 pub struct Subscription {
     pub(crate) log: gossip::Subscription,
     pub(crate) wants_gaps: bool,
-    pub(crate) accounts: Accounts,
+    pub(crate) senders: Senders,
 }
 
 impl Subscription {
@@ -145,7 +158,7 @@ impl Subscription {
         let item = self.log.peek_item(self.wants_gaps).await?;
         self.log.consume_item(&item);
         Some(match item {
-            Item::Message(delivery) => TopicMessage::new(delivery, &self.accounts),
+            Item::Message(delivery) => TopicMessage::new(delivery, &self.senders),
             Item::Gap(topic, progress) => TopicMessage::of_gap(topic, progress),
         })
     }

@@ -28,6 +28,7 @@ use crate::{
     chain::Accounts,
     error::{Error, ErrorKind},
     supervisor::ServiceSlot,
+    users::Senders,
 };
 
 /// Maximum number of applications' lookups at a time, so that they cannot crowd out the relay's.
@@ -60,7 +61,7 @@ pub struct OverlayHandle {
     /// `None` if the node has no overlay (`--no-overlay`).
     logs: Option<Logs>,
     keys: Arc<ApplicationKeys>,
-    pub(crate) accounts: Accounts,
+    pub(crate) senders: Senders,
     lookups: Arc<Semaphore>,
 }
 
@@ -69,9 +70,18 @@ impl OverlayHandle {
         overlay: ServiceSlot<Overlay>,
         logs: Option<Logs>,
         keys: Arc<ApplicationKeys>,
-        accounts: Accounts,
+        senders: Senders,
     ) -> Self {
-        Self { overlay, logs, keys, accounts, lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
+        Self { overlay, logs, keys, senders, lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
+    }
+
+    pub(crate) fn accounts(&self) -> &Accounts {
+        &self.senders.accounts
+    }
+
+    /// Whether the node has been without peers for so long that messages expire.
+    pub(crate) fn is_cut_off(&self, topic: Topic) -> bool {
+        self.logs.as_ref().is_some_and(|logs| logs.is_cut_off(topic))
     }
 
     pub(crate) fn running(&self) -> Result<Overlay, Error> {
@@ -114,7 +124,7 @@ impl OverlayHandle {
         let logs = self.logs()?;
         let start = options.start_or(Start::Next)?;
         let log = logs.subscribe_from(topic, start, options.filter()?);
-        Ok(Subscription { log, wants_gaps: options.gaps, accounts: self.accounts.clone() })
+        Ok(Subscription { log, wants_gaps: options.gaps, senders: self.senders.clone() })
     }
 
     /// Reads a page of a topic's log. Without `after`, it begins with the oldest message.
@@ -161,8 +171,8 @@ impl OverlayHandle {
 
         let providers = peers.iter().filter(|peer| !overlay.is_banned(peer)).filter_map(|peer| {
             let key = key_of(peer)?;
-            let is_graylisted = self.accounts.view.scores(&key).is_some_and(|it| it.graylisted());
-            let account = self.accounts.address_of(&key);
+            let is_graylisted = self.accounts().view.scores(&key).is_some_and(|it| it.graylisted());
+            let account = self.accounts().address_of(&key);
             (!is_graylisted).then(|| KeyProvider { peer_id: peer.to_string(), account })
         });
         Ok(providers.collect())
@@ -204,6 +214,6 @@ impl OverlayHandle {
     /// If `peer` is neither a PeerId nor an overlay key.
     pub fn reputation(&self, peer: &str) -> Result<Option<Scores>, Error> {
         let key = parse_overlay_key(peer).map_err(Error::invalid)?;
-        Ok(self.accounts.view.scores(&key))
+        Ok(self.accounts().view.scores(&key))
     }
 }

@@ -4,7 +4,7 @@ mod encoder;
 mod reputation;
 mod topics;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use jsonrpsee::{
     Extensions, PendingSubscriptionSink,
@@ -21,7 +21,7 @@ use nsn_p2p::{
     connections::{self, BanTarget},
     dht, gossip, nat, peers,
 };
-use nsn_types::{Hash, code, parse_account};
+use nsn_types::{code, parse_account};
 use pallet_reputation_runtime_api::bind_payload;
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
@@ -40,6 +40,7 @@ use crate::{
         messages::{PublishOptions, ReadOptions, Subscription},
     },
     threads::SideThread,
+    users::{Intake, Refusal},
 };
 use encoder::Encoder;
 use topics::SubscriptionLimits;
@@ -83,6 +84,11 @@ pub struct BindProof {
     /// The nonce that was signed.
     pub nonce: u32,
 }
+
+/// The address of a call's client. A server that puts it into the call's extensions gives each address a share of what
+/// users may send.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddress(pub IpAddr);
 
 documented! {
     /// The `p2p_v1_*` methods.
@@ -149,6 +155,13 @@ documented! {
             payload: Payload,
             options: Option<PublishOptions>,
         ) -> RpcResult<()>;
+
+        /// Publishes a message that an account has signed, if the node's operator allows its prefix on
+        /// `topic`. `payload` is `0x` and hexadecimal digits, as `@nsn/types/gossip` makes them. Returns
+        /// the message's id. A repeated call does not publish it again. After a refusal, the error's
+        /// `data` has the `reason`, and `retry_after_ms` if the message can pass later.
+        #[method(name = "p2p_v1_submit", with_extensions)]
+        async fn submit(&self, topic: String, payload: Payload) -> RpcResult<String>;
 
         /// A page of the recent messages of `topic`, oldest first. Pass its `next` as `after` for the
         /// next page; an empty page is the end so far. The log keeps messages for two minutes,
@@ -222,7 +235,7 @@ documented! {
 pub struct P2p {
     handle: OverlayHandle,
     identity: Identity,
-    genesis: Hash,
+    users: Arc<Intake>,
     threads: tokio::runtime::Handle,
     /// Locked while a digest is computed. The method is public, so only one digest is computed at a
     /// time.
@@ -237,18 +250,18 @@ impl P2p {
     pub(crate) fn new(
         handle: OverlayHandle,
         identity: Identity,
-        genesis: Hash,
+        users: Intake,
         threads: tokio::runtime::Handle,
     ) -> Self {
-        let accounts = handle.accounts.clone();
+        let senders = handle.senders.clone();
         Self {
             handle,
             identity,
-            genesis,
+            users: Arc::new(users),
             threads,
             digest_lock: Arc::default(),
             subscriptions: SubscriptionLimits::default(),
-            encoder: Arc::new(Encoder::new(move |delivery| TopicMessage::new(delivery, &accounts))),
+            encoder: Arc::new(Encoder::new(move |delivery| TopicMessage::new(delivery, &senders))),
             forwarder: Arc::default(),
         }
     }
@@ -272,8 +285,28 @@ impl P2p {
 
     /// The account that a peer is bound to.
     fn account_of(&self, peer: &str) -> Option<String> {
-        self.handle.accounts.address_of(&parse_overlay_key(peer).ok()?)
+        self.handle.accounts().address_of(&parse_overlay_key(peer).ok()?)
     }
+}
+
+/// The error for a user's message. `data` names the cause for programs.
+fn refused_to_user(refusal: &Refusal) -> ErrorObjectOwned {
+    #[derive(Serialize)]
+    struct Data {
+        reason: &'static str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retry_after_ms: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        now_ms: Option<u64>,
+    }
+
+    let now_ms = match refusal {
+        Refusal::WrongTime { now_ms } => Some(*now_ms),
+        _ => None,
+    };
+    let data = Data { reason: refusal.label(), retry_after_ms: refusal.retry_after_ms(), now_ms };
+    let code = if data.retry_after_ms.is_some() { code::FAILED } else { code::BAD_ARGUMENT };
+    ErrorObject::owned(code, refusal.to_string(), Some(data))
 }
 
 #[jsonrpsee::core::async_trait]
@@ -312,7 +345,7 @@ impl P2pApiServer for P2p {
             known: peers.known_peer(id).await.map_err(failed)?,
             ban: bans.into_iter().find(|ban| ban.target == BanTarget::Peer(id)),
             gossip: gossip.explain_score(id).await.map_err(failed)?,
-            account: self.handle.accounts.address_of(&key),
+            account: self.handle.accounts().address_of(&key),
         })
     }
 
@@ -326,8 +359,8 @@ impl P2pApiServer for P2p {
         // The guard moves into the task, which continues if the caller disconnects. The snapshot is
         // taken after locking, so that waiting calls keep no snapshot in memory.
         let guard = self.digest_lock.clone().lock_owned().await;
-        let snapshot = self.handle.accounts.view.snapshot();
-        let account = key.and_then(|key| self.handle.accounts.address_of(&key));
+        let snapshot = self.handle.accounts().view.snapshot();
+        let account = key.and_then(|key| self.handle.accounts().address_of(&key));
         let answer = move || {
             let reputation = Reputation::of(&snapshot, key.as_ref(), account);
             drop(guard);
@@ -345,7 +378,8 @@ impl P2pApiServer for P2p {
         check_if_safe(ext)?;
         let account = parse_account(&account).map_err(bad_argument)?;
         let identity = &self.identity;
-        let payload = bind_payload(&self.genesis.0, &account, &identity.key(), nonce);
+        let payload =
+            bind_payload(&self.handle.senders.genesis.0, &account, &identity.key(), nonce);
         let proof = identity.keypair().sign(&payload).map_err(failed)?;
         let hex = |bytes: &[u8]| format!("0x{}", hex::encode(bytes));
         Ok(BindProof { key: hex(&identity.key()), proof: hex(&proof), nonce })
@@ -363,6 +397,13 @@ impl P2pApiServer for P2p {
         self.answer(self.handle.publish(topic, payload.0.0, options.unwrap_or_default()).await)
     }
 
+    async fn submit(&self, ext: &Extensions, topic: String, payload: Payload) -> RpcResult<String> {
+        let topic = topic.parse().map_err(bad_argument)?;
+        let address = ext.get().map(|ClientAddress(address)| *address);
+        let submitted = self.users.submit(topic, payload.0.0, address).await;
+        submitted.map(|id| format!("0x{}", hex::encode(id))).map_err(|it| refused_to_user(&it))
+    }
+
     async fn messages(
         &self,
         ext: &Extensions,
@@ -371,7 +412,7 @@ impl P2pApiServer for P2p {
     ) -> RpcResult<MessagePage> {
         let topic = topic.parse().map_err(bad_argument)?;
         let page = self.answer(self.handle.page(topic, &options.unwrap_or_default()))?;
-        MessagePage::reserve(page, &self.handle.accounts, ext.get())
+        MessagePage::reserve(page, &self.handle.senders, ext.get())
     }
 
     async fn provide(&self, ext: &Extensions, key: String) -> RpcResult<bool> {

@@ -58,9 +58,12 @@ impl Pools {
 impl Connection {
     /// The permit for a request or WebSocket; `None` if the endpoint is full and the client has its share.
     pub(super) fn begin_session(&self, headers: &HeaderMap) -> Option<Permit> {
-        // A proxy on this machine adds the address of its client.
-        let client = TrustedProxies::default().viewer(self.remote, headers);
-        self.sessions.try_acquire(client.unwrap_or(self.remote), self.closer())
+        self.sessions.try_acquire(self.client(headers), self.closer())
+    }
+
+    /// The address of a request's client. A proxy on this machine adds it as a header.
+    pub(super) fn client(&self, headers: &HeaderMap) -> IpAddr {
+        TrustedProxies::default().viewer(self.remote, headers).unwrap_or(self.remote)
     }
 
     /// A function that closes the connection.

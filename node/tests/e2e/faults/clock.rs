@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -91,6 +92,27 @@ async fn relay_survives_a_clock_that_jumps_ahead() {
 #[ignore = "the SDK takes no block for a minute from a peer whose blocks seemed to be of the future; scripts/test.sh --long runs it"]
 async fn relay_survives_a_clock_that_jumps_back() {
     jump_and_return(-HOUR).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_a_fast_clock_says_that_peers_drop_its_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), 20) else { return };
+    let origin = Node::start(&Setup::validator(&["--super-node"]));
+    let mut setup = relay_setup(&origin, &[]).await;
+    setup.runner = clock.runner();
+    let fast = Node::start(&setup);
+    let message = || rpc_params!["tasks", "0x01"];
+
+    let has_lead = |status: &Value| matches!(status["clock_lead_secs"].as_i64(), Some(18..=20));
+    fast.query_until("p2p_v1_status", has_lead).await;
+    let error = fast.try_call("p2p_v1_publish", message()).await.unwrap_err().to_string();
+    assert!(error.contains("s ahead of theirs"), "{error}");
+    assert!(fast.doctor_warns("clock").await);
+    origin.call_until("p2p_v1_publish", message(), |_| true).await;
+
+    clock.set(0);
+    fast.call_until("p2p_v1_publish", message(), |_| true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

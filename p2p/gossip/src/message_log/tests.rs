@@ -22,7 +22,7 @@ pub(crate) fn arrival(number: u64, payload: Vec<u8>) -> Arrival {
     let key = Key::new(&author_key, &blake3::hash(&number.to_le_bytes()));
     let stored = Stored { key, expires_ms: number, data: payload.clone(), pieces: None };
     let message = Message { topic: Topic::Tasks, author, author_key, created_ms: number, payload };
-    Arrival { message, stored, is_bound: true, is_own: false, is_hidden: false }
+    Arrival { message, stored, is_bound: true, is_authored: false, is_own: false, is_hidden: false }
 }
 
 fn empty_log(limits: Limits) -> MessageLog {

@@ -244,3 +244,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn yielding_callers_leave_half_of_the_burst() {
+    let now = Instant::now() + Duration::from_secs(60);
+    let mut outbox = Outbox::<()>::new(&Config::default(), Rights::default(), now);
+    let mut admitted =
+        |excess| (0..200).filter(|_| outbox.admit(Topic::Tasks, 1, excess, now).is_ok()).count();
+    assert_eq!([admitted(Excess::Yield), admitted(Excess::Refuse)], [80, 80]);
+}

@@ -63,6 +63,11 @@ pub(crate) enum Frame {
     /// An offer for which no piece has come. No offer has spread, so this tells the other nodes of the loss.
     #[codec(index = 10)]
     Abandoned(Box<Offer>),
+    #[codec(index = 11)]
+    TimeRequest,
+    /// The sender's clock, in milliseconds since the Unix epoch.
+    #[codec(index = 12)]
+    Time(u64),
 }
 
 impl Frame {
@@ -129,7 +134,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_refused_or_encode_to_themselves(
-            kind in 0..12_u8,
+            kind in 0..14_u8,
             rest in prop::collection::vec(prop_oneof![3 => 0..2_u8, 1 => any::<u8>()], 0..260),
         ) {
             let body = [vec![kind], rest].concat();

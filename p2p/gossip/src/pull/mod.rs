@@ -5,6 +5,7 @@
 //! - `offers` admits a large message. `large` gets its pieces from several peers, and offers each on at once.
 //! - `catch_up` compares summaries with neighbours, and requests the messages that this node lacks.
 //! - `serve` answers requests from the log and from unfinished transfers, within a `budget`.
+//! - `clocks` finds out whether neighbours drop this node's messages for their times.
 //!
 //! All requests to a peer share one `window`. `behaviour` moves the frames.
 
@@ -12,6 +13,7 @@ mod attempts;
 mod behaviour;
 mod budget;
 mod catch_up;
+mod clocks;
 mod frame;
 mod large;
 mod offers;
@@ -36,6 +38,7 @@ use crate::{
 };
 use budget::Budget;
 use catch_up::{CatchUp, Comparison};
+use clocks::PeerClock;
 use frame::Part;
 use lru::LruCache;
 use std::{
@@ -105,6 +108,7 @@ struct Link {
     /// The transfers in which it may have a piece to request.
     ready: BTreeSet<Rank>,
     comparison: Comparison,
+    clock: PeerClock,
     /// Whether frames were lost since the last tick.
     is_broken: bool,
 }
@@ -175,6 +179,7 @@ impl Exchange {
             window: Window::new(),
             ready: BTreeSet::new(),
             comparison: Comparison::default(),
+            clock: PeerClock::default(),
             is_broken: false,
         };
         self.links.entry(peer).or_insert_with(new).address = address;
@@ -236,6 +241,8 @@ impl Exchange {
                 self.links.entry(from).and_modify(|link| link.window.pause(cx.now));
             }
             Frame::Gone { .. } | Frame::Busy(_) => {}
+            Frame::TimeRequest => self.send(from, Frame::Time(cx.now_ms)),
+            Frame::Time(shown_ms) => self.on_time(from, shown_ms, cx.now),
         }
         self.fill_window(from, cx);
     }
@@ -341,5 +348,6 @@ impl Exchange {
             }
         }
         self.send_summaries(cx);
+        self.ask_for_times(cx);
     }
 }

@@ -3,10 +3,11 @@
 use super::{Behaviours, Gossip};
 use crate::{
     Envelope, EnvelopeRef, Message, OverlayKey, Publication, PublishError, Reputation, Topic,
+    clock::unix_ms,
     envelope::{MAX_SMALL_PAYLOAD, millis},
     health::Incident,
     message_log::Arrival,
-    outbox::{Departure, Rights},
+    outbox::{Departure, Excess, Rights},
     own_messages::Saved,
     pubsub_signature::PubsubSignature,
     validate::{Origin, ValidationJob},
@@ -48,8 +49,30 @@ impl Gossip {
             return Err(PublishError::NoPeers(topic));
         }
 
+        // The node's own work has no caller to tell, and peers may still catch up on it.
+        if message.mode.excess != Excess::Wait {
+            self.check_clock(topic, now)?;
+        }
+
         self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
         self.outbox.admit(topic, size, message.mode.excess, now)
+    }
+
+    /// Checks that some neighbour may accept this node's creation times. The clocks of released peers are unknown.
+    fn check_clock(&self, topic: Topic, now: Instant) -> Result<(), PublishError> {
+        match self.exchange.clock_votes(topic, &self.config, now, unix_ms()).of_all() {
+            Some(lead_secs) if !self.has_released_peers(topic) => {
+                Err(PublishError::Clock { lead_secs })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The seconds by which this node's clock is ahead of most neighbours, or behind if negative. `None` unless they drop
+    /// its messages for that.
+    pub fn clock_lead_secs(&self, now: Instant, now_ms: u64) -> Option<i64> {
+        let votes = |topic| self.exchange.clock_votes(topic, &self.config, now, now_ms);
+        Topic::ALL.into_iter().find_map(|topic| votes(topic).of_majority())
     }
 
     /// Checks that peers accept this node as an author on a topic.

@@ -18,12 +18,19 @@ const MAX_SLOTS_BEHIND: u64 = 20;
 /// Tolerance for a best block in the future, in slots: validators' clocks differ slightly.
 const MAX_SLOTS_AHEAD: u64 = 1;
 
+/// Age of the best block that does not show a clock which is too fast for gossip: these slots and milliseconds.
+const USUAL_SLOTS_BEHIND: u64 = 2;
+const MAX_SKEW_MS: i128 = 10_000;
+
+const SYNCHRONISE: &str =
+    "synchronise the clock (timedatectl set-ntp true): records and messages expire by it";
+
 pub(super) fn findings(answers: &Answers) -> Vec<Finding> {
     let health = match &answers.health {
         RpcAnswer::Received(health) => chain(health, answers),
         other => unavailable("chain", other),
     };
-    [health].into_iter().chain(clock(answers)).collect()
+    [health].into_iter().chain(clock_by_peers(answers).or_else(|| clock(answers))).collect()
 }
 
 /// Age of the best block in milliseconds; negative if it is in the future.
@@ -78,6 +85,24 @@ fn chain(health: &Health, answers: &Answers) -> Finding {
     finding.facts(facts)
 }
 
+/// `None` unless peers drop this node's messages for their times.
+fn clock_by_peers(answers: &Answers) -> Option<Finding> {
+    let lead_secs = answers.overlay.received()?.clock_lead_secs?;
+    let says = format!(
+        "The node's clock is {} {} those of its peers, so they drop its gossip messages.",
+        format_duration(lead_secs.unsigned_abs()),
+        if lead_secs < 0 { "behind" } else { "ahead of" },
+    );
+    let facts = json!({
+        "best_block_age_ms": age_ms(answers).map(|age| age.to_string()),
+        "clock_lead_secs": lead_secs,
+    });
+    // A clock that is behind the blocks is a problem, of which this is only a part.
+    let is_problem = clock(answers).is_some_and(|it| it.verdict == Verdict::Problem);
+    (!is_problem)
+        .then(|| Finding::new("clock", Verdict::Warning, says).advise(SYNCHRONISE).facts(facts))
+}
+
 /// `None` if no recent block is available to compare with: at genesis, or while syncing.
 fn clock(answers: &Answers) -> Option<Finding> {
     let age = age_ms(answers)?;
@@ -89,13 +114,17 @@ fn clock(answers: &Answers) -> Option<Finding> {
             "The best block is {} in the future: this machine's clock is behind.",
             format_duration(secs)
         );
-        let finding = Finding::new("clock", Verdict::Problem, says).advise(
-            "synchronise the clock (timedatectl set-ntp true): records and messages expire by it",
-        );
+        let finding = Finding::new("clock", Verdict::Problem, says).advise(SYNCHRONISE);
         return Some(finding.facts(facts));
     }
-    (age <= slots(answers, MAX_SLOTS_BEHIND)).then(|| {
+    let finding = if age <= slots(answers, USUAL_SLOTS_BEHIND) + MAX_SKEW_MS {
         Finding::new("clock", Verdict::Ok, "The clock matches the best block's timestamp.")
-            .facts(facts)
-    })
+    } else {
+        let says = format!(
+            "The best block is {} old. If validators have missed no slots, this machine's clock is too fast for gossip.",
+            format_duration(u64::try_from(age / 1000).unwrap_or(u64::MAX))
+        );
+        Finding::new("clock", Verdict::Note, says)
+    };
+    (age <= slots(answers, MAX_SLOTS_BEHIND)).then(|| finding.facts(facts))
 }

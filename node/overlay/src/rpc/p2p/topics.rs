@@ -26,9 +26,9 @@ use tokio::time::sleep;
 
 use super::encoder::Encoder;
 use crate::{
-    chain::Accounts,
     handle::messages::{TopicMessage, deserialize_hex},
     rpc::errors::failed,
+    users::Senders,
 };
 
 /// Maximum number of topic subscriptions on one connection: one for each topic.
@@ -78,7 +78,7 @@ impl MessagePage {
     /// Makes the answer, if the budget has room for it.
     pub(super) fn reserve(
         page: Page,
-        accounts: &Accounts,
+        senders: &Senders,
         quota: Option<&SendQuota>,
     ) -> Result<Self, ErrorObjectOwned> {
         let Page { deliveries, progress } = page;
@@ -90,7 +90,7 @@ impl MessagePage {
         }
 
         Ok(Self {
-            messages: deliveries.into_iter().map(|it| TopicMessage::new(it, accounts)).collect(),
+            messages: deliveries.into_iter().map(|it| TopicMessage::new(it, senders)).collect(),
             next: progress.position.to_string(),
             missed: progress.missed,
             gap: progress.has_gap,
@@ -223,6 +223,8 @@ mod tests {
             account: None,
             position: String::new(),
             gap: progress.has_gap,
+            sender: None,
+            id: None,
         }
     }
 

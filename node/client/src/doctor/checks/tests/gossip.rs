@@ -41,3 +41,10 @@ fn failed_messages_are_reported_for_ten_minutes() {
         assert_eq!(find(&after(600), check), None);
     }
 }
+
+#[test]
+fn clock_that_makes_peers_drop_messages_is_named() {
+    let mut node = healthy();
+    node["overlay"]["clock_lead_secs"] = json!(20);
+    expect(&node, "clock", Verdict::Warning, "20 s ahead of those of its peers");
+}
