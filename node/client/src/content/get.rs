@@ -111,7 +111,7 @@ impl Get {
         let fetch =
             async |route: &Route, bar: &mut Bar| self.fetch(route, id, name, output, bar).await;
         let fetched = tokio::select! {
-            fetched = self.source.try_each(&mut bar, fetch) => fetched,
+            fetched = self.source.try_each(id, &mut bar, fetch) => fetched,
             () = interrupt.received() => {
                 Err(Error::Interrupted("the download is incomplete".into()))
             }

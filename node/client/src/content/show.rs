@@ -37,7 +37,7 @@ impl Show {
             viewer.close().await;
             Ok(manifest?.0)
         };
-        let (_, manifest) = self.source.try_each(&mut bar, fetch).await?;
+        let (_, manifest) = self.source.try_each(id, &mut bar, fetch).await?;
         bar.finish();
         if self.source.node.json {
             let shards = manifest.shards().iter();

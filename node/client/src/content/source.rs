@@ -9,7 +9,11 @@ use clap::Args;
 use jsonrpsee::rpc_params;
 use libp2p::{PeerId, identity::Keypair};
 use nsn_base::{region::Region, uplink::has_route};
-use nsn_relay::client::{self as viewer, Address, DownloadError, ViewError, Viewer};
+use nsn_relay::{
+    ContentId,
+    client::{self as viewer, Address, DownloadError, ViewError, Viewer},
+};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
@@ -30,6 +34,8 @@ const ADDRESSES: usize = 2;
 pub(super) struct FetchSource {
     /// Download from this relay or super-node, given as `/ip4/IP/udp/9003/quic-v1/p2p/PEER_ID`
     /// [default: the node at --rpc, or any relay if --rpc is the node's HTTPS address].
+    ///
+    /// If the node at --rpc is no relay and lacks the content, it finds the providers in the directory.
     #[arg(long, value_name = "MULTIADDR")]
     from: Option<Address>,
     /// Download from a relay in this region, found through the node at --rpc. If a relay fails, the
@@ -54,21 +60,67 @@ pub(super) struct Route {
     others: Vec<Address>,
 }
 
+/// An entry in the answer of `content_v1_findProviders`.
+#[derive(Deserialize)]
+struct Provider {
+    #[serde(default)]
+    addresses: Vec<String>,
+}
+
 impl FetchSource {
-    /// Runs `fetch` with each selected relay until one succeeds. Returns the relay and the result.
+    /// Runs `fetch` with each source of a content until one succeeds. Returns the source and the result.
     pub(super) async fn try_each<T>(
         &self,
+        id: ContentId,
         bar: &mut Bar,
         mut fetch: impl AsyncFnMut(&Route, &mut Bar) -> Result<T, Error>,
     ) -> Result<(Address, T), Error> {
         let relays = match (self.from, &self.region) {
-            (Some(address), _) => vec![address],
-            (None, Some(region)) => self.relays_of(region).await?,
-            (None, None) => self.relays_of_node().await?,
+            (Some(address), _) => Ok(vec![address]),
+            (None, Some(region)) => self.relays_of(region).await,
+            (None, None) => self.relays_of_node().await,
         };
+        let error = match relays {
+            Ok(relays) => match self.try_relays(&relays, bar, &mut fetch).await {
+                Err(error) if is_not_found(&error) => error,
+                fetched => return fetched,
+            },
+            Err(error @ Error::Refused(_)) => error,
+            Err(error) => return Err(error),
+        };
+
+        let providers = self.providers(id).await;
+        if providers.is_empty() {
+            return Err(error);
+        }
+        self.try_relays(&providers, bar, &mut fetch).await
+    }
+
+    /// The addresses of a content's providers. There are none if the user has chosen the source, or if the node is a
+    /// relay: that has asked them already, and the command may be a test of it.
+    async fn providers(&self, id: ContentId) -> Vec<Address> {
+        let is_chosen = self.from.is_some() || self.region.is_some();
+        let Some(rpc) = self.node.rpc().ok().filter(|_| !is_chosen) else { return Vec::new() };
+        let status: Shards =
+            rpc.request("relay_v1_status", rpc_params![]).await.unwrap_or_default();
+        if status.relay.is_some() {
+            return Vec::new();
+        }
+
+        let found = rpc.request("content_v1_findProviders", rpc_params![id.to_string(), RELAYS]);
+        let providers: Vec<Provider> = found.await.unwrap_or_default();
+        providers.iter().flat_map(|provider| routable(&provider.addresses)).collect()
+    }
+
+    async fn try_relays<T>(
+        &self,
+        relays: &[Address],
+        bar: &mut Bar,
+        fetch: &mut impl AsyncFnMut(&Route, &mut Bar) -> Result<T, Error>,
+    ) -> Result<(Address, T), Error> {
         let has_choice = self.region.is_some() || relays.len() > 1;
         let mut failed = Vec::new();
-        for from in &relays {
+        for from in relays {
             if relays.len() > 1 {
                 bar.print_line(&format!("fetching from {from}"));
             }
@@ -195,13 +247,22 @@ impl FetchSource {
 
 /// The first addresses of each relay to which this machine has a route.
 fn routable_addresses(relays: &[Relay]) -> Vec<Address> {
-    relays
-        .iter()
-        .flat_map(|relay| {
-            let addresses = relay.shard_addrs.iter().filter_map(|it| it.parse::<Address>().ok());
-            addresses.filter(|address| has_route(address.socket.ip())).take(ADDRESSES)
-        })
-        .collect()
+    relays.iter().flat_map(|relay| routable(&relay.shard_addrs)).collect()
+}
+
+fn routable(addresses: &[String]) -> impl Iterator<Item = Address> {
+    let addresses = addresses.iter().filter_map(|it| it.parse::<Address>().ok());
+    addresses.filter(|address| has_route(address.socket.ip())).take(ADDRESSES)
+}
+
+/// Whether a source has answered that it lacks the content.
+fn is_not_found(error: &Error) -> bool {
+    match error {
+        Error::Relay(source) | Error::Fetch(DownloadError::Fetch { source, .. }) => {
+            source.is_not_found()
+        }
+        _ => false,
+    }
 }
 
 /// The addresses of the node's shard service.

@@ -36,11 +36,6 @@ pub(super) fn is_draining(error: &ViewError) -> bool {
     }
 }
 
-/// Whether the service found no source of the blob.
-pub(super) fn is_not_found(error: &ViewError) -> bool {
-    matches!(error, ViewError::Exchange(ExchangeError::Refused { code: Code::NotFound, .. }))
-}
-
 /// Delay before the next attempt after `failed` attempts, the last of which ended with `error`;
 /// `None` if another attempt cannot help. `random`, from 0 to 1, adds jitter so that clients that
 /// failed together do not retry together.
@@ -118,7 +113,7 @@ mod tests {
         let lost = ViewError::from(ExchangeError::from(ConnectionError::TimedOut));
         assert!(is_unreachable(&lost) && !is_draining(&lost));
         assert!(is_draining(&refused(Code::ShuttingDown, 0)));
-        assert!(is_not_found(&refused(Code::NotFound, 0)) && !is_not_found(&lost));
+        assert!(refused(Code::NotFound, 0).is_not_found() && !lost.is_not_found());
     }
 
     #[test]

@@ -82,6 +82,13 @@ pub enum ViewError {
     Manifest(#[from] ManifestError),
 }
 
+impl ViewError {
+    /// Whether the service found no source of the blob.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Exchange(ExchangeError::Refused { code: Code::NotFound, .. }))
+    }
+}
+
 impl Viewer {
     /// Connects to a shard service. `identity` authenticates this client; `None` generates a new
     /// key pair. If the service is busy, the first request connects again.
@@ -203,7 +210,7 @@ impl Viewer {
         id: BlobId,
     ) -> Result<(Bytes, Option<ServedFrom>), ViewError> {
         let error = match self.fetch(id).await {
-            Err(error) if retry::is_not_found(&error) => error,
+            Err(error) if error.is_not_found() => error,
             result => return result,
         };
         let content = *lock(&self.content);
