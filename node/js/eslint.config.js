@@ -14,7 +14,7 @@ export default defineConfig(
         files: ['**/*.js'],
         languageOptions: {
             globals: Object.fromEntries(
-                'AbortSignal Buffer URL console fetch process setTimeout'.split(' ').map((name) => [name, 'readonly']),
+                'AbortController AbortSignal Buffer URL console window performance fetch process setTimeout'.split(' ').map((name) => [name, 'readonly']),
             ),
         },
     },

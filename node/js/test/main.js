@@ -216,6 +216,8 @@ test('methods answer as described', async () => {
     for (const [index, { name, params }] of methods) {
         // Only a WebSocket has subscriptions.
         if (/ubscribe$/.test(name)) continue;
+        // It needs a signed payload, and users.js tests its answer.
+        if (name === 'p2p_v1_submit') continue;
         // Only a node that leaves has a handover.
         if (name === 'network_v1_handover') await relay.command('peer', 'unbind', '--key-file', await keyFile('Bob'));
 

@@ -6,14 +6,14 @@
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { readFile, writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
 import { performance } from 'node:perf_hooks';
 import { clearInterval, setInterval } from 'node:timers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { WebSocket } from 'ws';
 import { report } from '../../../relay/web/test/pages/results.js';
-import { folder, startNode, stopAll, until } from './nodes.js';
+import { startNode, stopAll, until } from './nodes.js';
+import { emptySlots, usage } from './usage.js';
+import { bind } from './wallets.js';
 
 const SECONDS = Number(process.argv[2] ?? 60);
 const STALLED_SECONDS = 40;
@@ -26,8 +26,6 @@ const MIB = 1 << 20;
 const BUDGET_MIB = 256;
 /** Messages of 1 MiB that a stalled subscriber asks for. They are more than its socket's buffers hold. */
 const LARGE_MESSAGES = 12;
-/** Linux counts CPU time in ticks of 10 ms. */
-const TICK_MS = 10;
 
 const sockets = [];
 
@@ -48,22 +46,6 @@ async function subscribe(node, subscriptions, onMessage) {
 
 async function publish(node, topic, payload) {
     assert.equal((await node.request('p2p_v1_publish', [topic, `0x${payload.toString('hex')}`])).error, undefined);
-}
-
-/** The number of slots without a block, plus a constant. */
-async function emptySlots(node) {
-    const best = await node.call('chain_getBlockHash');
-    await until('a block', async () => (await node.call('chain_getBlockHash')) !== best);
-
-    const { number, digest } = await node.call('chain_getHeader');
-    // The first item of the digest ends with the slot.
-    return Number(Buffer.from(digest.logs[0].slice(-16), 'hex').readBigUInt64LE()) - Number(number);
-}
-
-async function usage({ child: { pid } }) {
-    const [, kibibytes] = /RssAnon:\s+(\d+)/.exec(await readFile(`/proc/${pid}/status`, 'utf8'));
-    const [user, system] = (await readFile(`/proc/${pid}/stat`, 'utf8')).split(' ').slice(13).map(Number);
-    return { mib: Math.round(kibibytes / 1024), cpuMs: (user + system) * TICK_MS };
 }
 
 /** Publishes small messages beside `disturb`, and prints what `readers` have got of them. */
@@ -111,10 +93,7 @@ async function measure(bench, { validator, author, readers, seconds, disturb }) 
 try {
     const validator = await startNode('validator', '--super-node --rpc-max-connections=1300', { chain: 'dev' });
     const author = await startNode('author', '--relay', { join: validator, chain: 'dev' });
-    await until('the chain', async () => Number((await author.call('chain_getHeader')).number) > 0);
-    await writeFile(join(folder, 'bob.key'), '//Bob');
-    await author.command('peer', 'bind', '--key-file', 'bob.key');
-    await until('the binding', async () => (await author.call('p2p_v1_reputation', author.peer)).account);
+    await bind(author, 'Bob');
 
     const publishLarge = async () => {
         for (let number = 0; number < LARGE_MESSAGES; number++) await publish(author, 'recipes', Buffer.alloc(MIB, number));
