@@ -14,7 +14,7 @@
 #   --check         measure what scripts/tolerances.txt lists, with the development build that the tests
 #                   use, and fail if a result is worse by more than its tolerance (15 minutes; needs root)
 #
-# overlay.slots_missed, overlay.subscribers, web.slots_missed and half of keep run a complete node: the binary in
+# overlay.slots_missed, overlay.subscribers, overlay.users, web.slots_missed and half of keep run a complete node: the binary in
 # NSN_NODE, or one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
 # web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
 # (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
@@ -370,10 +370,18 @@ run_subscribers() {
     NSN_ALLOW_MISSES=1 node node/js/test/subscribers.js ${quick[@]+30} | take_results || failed+=(overlay.subscribers)
 }
 
+# Measures the users who send through one node.
+run_users() {
+    wanted overlay.users || return 0
+    build_node
+    NSN_ALLOW_MISSES=1 scripts/clients.sh accounts ${quick[@]+30} | take_results || failed+=(overlay.users)
+}
+
 for each in $(for _ in $(seq "$runs"); do echo "$groups"; done); do
     [ "$each" != web ] || ! wanted web.first_frame,web.seek,web.verifier_mb_s,web.watch_page,web.adaptation || build_player
     run_group "$each"
     [ "$each" != overlay ] || run_subscribers
+    [ "$each" != overlay ] || run_users
     [ "$each" != web ] || run_verifier
     [ "$each" != web ] || run_players
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}

@@ -131,6 +131,8 @@ STORIES = {
     "dapps": ["examples/README"],
     "dapps-guide": ["dapps"],
     "dapps-overlay": ["messages", "discovery"],
+    "dapps-chat": ["chat"],
+    "dapps-market": ["referee"],
 }
 # Stories that need npm or a sandbox, by the beginning of their names. Other steps of scripts/test.sh run them.
 ON_REQUEST = ("dapps", "worker")
@@ -146,7 +148,7 @@ PLACEHOLDERS = {
 }
 
 KEEPS_RUNNING = re.compile(r"nsn-node (--|live |upload work )|scripts/run.sh$")
-SIGNS = re.compile(r"key-file|bind.js")
+SIGNS = re.compile(r"key-file|bind.js|board.js")
 
 
 def examples(text):

@@ -81,7 +81,7 @@ WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
 LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
 API = "scripts/api.sh relay/web/test/released node/tests/released"
 DOCUMENTS = "scripts/documents.py scripts/rights.py scripts/transcripts.py"
-DAPP_GUIDES = "docs/dapps.md docs/messages.md docs/discovery.md docs/indexing.md"
+DAPP_GUIDES = "docs/dapps.md docs/messages.md docs/chat.md docs/referee.md docs/discovery.md docs/indexing.md"
 DAPPS = f"node/js docs/examples {DAPP_GUIDES} scripts/clients.sh {DOCUMENTS}"
 BOOK = "scripts/book scripts/book.sh scripts/links.py scripts/setup/tools.sh docs/book.toml docs/SUMMARY.md"
 
@@ -151,7 +151,7 @@ COMMON = [
     Step(
         "scripts",
         "python3 -B -m unittest discover scripts/tests",
-        "scripts docs/referee.md docs/workers.md zombienet/js node/example",
+        "scripts README.md docs/chat.md docs/referee.md docs/workers.md docs/examples node/example",
         program=False,
         fast=True,
     ),
@@ -372,7 +372,11 @@ FULL = Level(
             builds=True,
             alone=True,
         ),
-        Step("a task board", "scripts/zombienet.sh task-board", "zombienet scripts/zombienet.sh", "--zombienet"),
+        Step("a referee", "scripts/zombienet.sh referee", "zombienet scripts/zombienet.sh", "--zombienet"),
+        Step("users' messages", "scripts/clients.sh users", DAPPS, "--npm", fast=True),
+        Step("a chat", "scripts/clients.sh chat", f"{DAPPS} docs/public-node.md", "--npm --web"),
+        Step("a job market", "scripts/clients.sh market", DAPPS, "--npm --nat", rights=(NETWORKS,), alone=True),
+        Step("500 accounts", "scripts/clients.sh accounts 30", "node/js", "--npm", alone=True),
         Step("1,000 subscribers", "node node/js/test/subscribers.js 30", "node/js/test", "--npm", alone=True),
         Step("zombienet's guide", "scripts/tests/zombienet_guide.sh", "zombienet docs/metrics.md", "--zombienet"),
         Step(
@@ -427,6 +431,7 @@ RELEASE = [
     Step("earlier versions", f"{WITH_RELEASED} {{ignored}} -E '{VERSIONS}' -j 1", alone=True),
     Step("publishing from dApps", f"{WITH_RELEASED} scripts/web.sh publish"),
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
+    Step("a chat through a released node", f"{WITH_RELEASED} scripts/clients.sh chat"),
     Step("NAT lab with TURN", f"{WITH_LINE} scripts/natlab.sh matrix --must arrive --turn symmetric"),
     Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
     Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", rights=(NETWORKS,)),

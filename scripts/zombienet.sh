@@ -6,7 +6,7 @@
 #   scripts/zombienet.sh reputation     audits reach the relays of films that storage nodes keep
 #   scripts/zombienet.sh relays         relays of a group find a super-node and serve its video
 #   scripts/zombienet.sh audits         a super-node that sends wrong bytes loses reputation by audits
-#   scripts/zombienet.sh task-board     an application of gossip, whose workers a referee scores
+#   scripts/zombienet.sh referee        a referee scores two workers, and a reader of gossip reconnects
 #   scripts/zombienet.sh example        the chain of node/example, which is built first (five minutes more)
 #   scripts/zombienet.sh FILE.zndsl     any other test; zombienet/README.md describes the variables
 #   scripts/zombienet.sh --keep ...     keep the nodes' data and logs after a success
@@ -23,13 +23,13 @@ tests=()
 for argument in "$@"; do
     case "$argument" in
         --keep) keep=yes ;;
-        main-job | relays | audits | reputation | task-board | example) tests+=("zombienet/$argument.zndsl") ;;
+        main-job | relays | audits | reputation | referee | example) tests+=("zombienet/$argument.zndsl") ;;
         *.zndsl)
             [[ -e $argument || $argument == /* ]] || argument=$caller/$argument
             tests+=("$argument")
             ;;
         *) die "unknown argument $argument" \
-            "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | reputation | task-board | example | FILE.zndsl]..." ;;
+            "Usage: scripts/zombienet.sh [--keep] [main-job | relays | audits | reputation | referee | example | FILE.zndsl]..." ;;
     esac
 done
 [ ${#tests[@]} -gt 0 ] || tests=(zombienet/{main-job,relays,audits,reputation}.zndsl)

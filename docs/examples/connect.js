@@ -8,7 +8,7 @@ export function connect() {
     return ApiPromise.create({ provider, ...options });
 }
 
-/** Returns the program's argument, or ends the program if there is none. */
+/** Returns the program's argument, or ends the program if there is none. @param {string} name */
 export function argument(name) {
     const [, program, value] = process.argv;
     if (value) return value;

@@ -8,7 +8,9 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # Each guide, with the files that its `javascript` and `rust` blocks come from.
 SOURCES = {
-    "docs/referee.md": ["zombienet/js/task-board.js"],
+    "README.md": ["docs/examples/hello.js"],
+    "docs/chat.md": ["docs/examples/chat/page.js"],
+    "docs/referee.md": [f"docs/examples/market/{name}.js" for name in ("protocol", "board", "worker")],
     "docs/workers.md": [
         "node/example/node/src/greeter.rs",
         "node/example/node/src/service.rs",

@@ -1,13 +1,14 @@
-// The reader of task-board.zndsl: a subscriber that continues at its last position. The argument names a step.
+// The reader of referee.zndsl: a subscriber that continues at its last position. The argument names a step.
 /* global zombie */
 
 const assert = require("node:assert/strict");
 const { readFile, writeFile } = require("node:fs/promises");
 const { rpc, until } = require("./common.js");
-const { toHex, toText } = require("./task-board.js");
 
 const PREFIX = "square/news ";
 
+const toHex = (text) => `0x${Buffer.from(text).toString("hex")}`;
+const toText = (hex) => Buffer.from(hex.slice(2), "hex").toString();
 const positionFile = (network) => `${network.tmpDir}/position`;
 const publish = (network, text) => rpc(network, "alice", "p2p_v1_publish", ["tasks", toHex(PREFIX + text)]);
 const textOf = ({ payload }) => toText(payload).slice(PREFIX.length);
