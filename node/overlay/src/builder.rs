@@ -10,7 +10,11 @@
 //! restarts it after a panic or an error. Its handle is therefore kept in a [`ServiceSlot`], which is empty while the
 //! service is down.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures::FutureExt as _;
 use jsonrpsee::{RpcModule, core::RegisterMethodError};
@@ -278,13 +282,16 @@ fn own_methods(
         failed_block_dials: discovery.failed_dials.clone(),
         overlay: parts.overlay.clone(),
     };
-    let users = Intake::new(
-        config.gossip.clone(),
-        identity.key(),
-        handle.clone(),
-        threads.clone(),
+    let users = Intake {
+        config: config.gossip.clone(),
+        own_key: identity.key(),
+        senders: handle.senders.clone(),
+        overlay: parts.overlay.clone(),
+        logs: parts.logs.clone(),
+        threads: threads.clone(),
         metrics,
-    );
+        state: Mutex::default(),
+    };
     MethodsBuilder::new(node, P2p::new(handle.clone(), identity.clone(), users, threads.clone()))
 }
 

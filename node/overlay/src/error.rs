@@ -126,3 +126,25 @@ impl Error {
         Self::new(kind, error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use nsn_p2p::gossip::Topic;
+
+    use super::*;
+
+    /// The released error has one variant for all of these.
+    #[test]
+    fn causes_of_a_failed_message_differ_by_kind() {
+        let errors = [
+            PublishError::NoPeers(Topic::Tasks),
+            PublishError::QueuesFull(1),
+            PublishError::Graylisted,
+            PublishError::Clock { lead_secs: 20 },
+        ];
+        assert_eq!(
+            errors.map(|error| Error::of_publish(error).kind()),
+            [ErrorKind::NoPeers, ErrorKind::Busy, ErrorKind::Graylisted, ErrorKind::Clock]
+        );
+    }
+}

@@ -84,7 +84,7 @@ function permissionText(genesis: string, prefix: string, { account, pageKey, exp
         `Account: ${addressOf(account)}`,
         `Prefix: ${prefix}`,
         `Until: ${new Date(numberOf(expires) * 1000).toISOString().replace('.000', '')}`,
-        `Chain: ${genesis}`,
+        `Chain: ${toHex(fromHex(genesis))}`,
         `Page key: ${toHex(pageKey)}`,
     ];
     return toBytes(`<Bytes>${lines.join('\n')}</Bytes>`);

@@ -79,11 +79,6 @@ impl OverlayHandle {
         &self.senders.accounts
     }
 
-    /// Whether the node has been without peers for so long that messages expire.
-    pub(crate) fn is_cut_off(&self, topic: Topic) -> bool {
-        self.logs.as_ref().is_some_and(|logs| logs.is_cut_off(topic))
-    }
-
     pub(crate) fn running(&self) -> Result<Overlay, Error> {
         self.overlay.current().ok_or_else(Error::not_running)
     }

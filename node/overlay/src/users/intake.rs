@@ -15,17 +15,17 @@ use nsn_base::{
     address::SourcePrefix, clock::unix_ms, metrics_builder::MetricsBuilder, sync::lock,
 };
 use nsn_p2p::{
-    OverlayKey,
-    gossip::{Config, Excess, Mode, PublishError, Topic},
+    Overlay, OverlayKey,
+    gossip::{Config, Excess, Logs, Mode, PublishError, Topic},
 };
 use prometheus_endpoint::{CounterVec, PrometheusError, Registry, U64};
 
 use super::{
-    MessageId, Refusal,
+    MessageId, Refusal, Senders,
     message::UserMessage,
     shares::{Claim, Shares},
 };
-use crate::{chain::At, handle::OverlayHandle};
+use crate::{chain::At, supervisor::ServiceSlot};
 
 /// Maximum difference between the signed time and this node's clock, in milliseconds. With the 32 s for which a message
 /// can wait, it stays within what readers accept.
@@ -58,9 +58,16 @@ enum Progress {
     Sent,
 }
 
-struct State {
+/// What the users have sent lately.
+pub(crate) struct State {
     shares: HashMap<Topic, Shares>,
     ids: LruCache<MessageId, Progress>,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self { shares: HashMap::new(), ids: LruCache::sparse(MAX_IDS) }
+    }
 }
 
 /// A message that has passed the checks that need neither a signature nor the chain.
@@ -72,26 +79,17 @@ struct Submission {
 
 /// Takes the messages of users.
 pub(crate) struct Intake {
-    config: Config,
-    own_key: OverlayKey,
-    handle: OverlayHandle,
-    threads: tokio::runtime::Handle,
-    metrics: Metrics,
-    state: Mutex<State>,
+    pub(crate) config: Config,
+    pub(crate) own_key: OverlayKey,
+    pub(crate) senders: Senders,
+    pub(crate) overlay: ServiceSlot<Overlay>,
+    pub(crate) logs: Logs,
+    pub(crate) threads: tokio::runtime::Handle,
+    pub(crate) metrics: Metrics,
+    pub(crate) state: Mutex<State>,
 }
 
 impl Intake {
-    pub(crate) fn new(
-        config: Config,
-        own_key: OverlayKey,
-        handle: OverlayHandle,
-        threads: tokio::runtime::Handle,
-        metrics: Metrics,
-    ) -> Self {
-        let state = State { shares: HashMap::new(), ids: LruCache::sparse(MAX_IDS) };
-        Self { config, own_key, handle, threads, metrics, state: Mutex::new(state) }
-    }
-
     /// Publishes a message of the user at `address`, unless this node has done so already. Returns its id.
     pub(crate) async fn submit(
         self: &Arc<Self>,
@@ -131,7 +129,7 @@ impl Intake {
             return Err(Refusal::WrongTime { now_ms });
         }
 
-        let is_bound = self.handle.accounts().view.scores(&self.own_key).is_some();
+        let is_bound = self.senders.accounts.view.scores(&self.own_key).is_some();
         let claim = Claim {
             account: proof.account,
             address: address.map(SourcePrefix::from_ip),
@@ -145,11 +143,11 @@ impl Intake {
         self: Arc<Self>,
         Submission { topic, payload, claim }: Submission,
     ) -> Result<MessageId, Refusal> {
-        let id = UserMessage::parse(&payload)?.verify(self.handle.senders.genesis, topic)?;
-        if !self.handle.accounts().exists(&claim.account, At::Settled) {
+        let id = UserMessage::parse(&payload)?.verify(self.senders.genesis, topic)?;
+        if !self.senders.accounts.exists(&claim.account, At::Settled) {
             return Err(Refusal::UnknownAccount);
         }
-        if self.handle.accounts().is_graylisted(&claim.account) {
+        if self.senders.accounts.is_graylisted(&claim.account) {
             return Err(Refusal::Graylisted);
         }
 
@@ -176,17 +174,17 @@ impl Intake {
     }
 
     async fn publish(&self, topic: Topic, payload: Vec<u8>, claim: &Claim) -> Result<(), Refusal> {
-        let unavailable = |error: &dyn std::error::Error| Refusal::Unavailable(error.to_string());
-        let overlay = self.handle.running().map_err(|error| unavailable(&error))?;
+        let not_running = || Refusal::Unavailable("its overlay is not running".to_owned());
+        let overlay = self.overlay.current().ok_or_else(not_running)?;
         self.with_shares(topic, |shares| shares.take(claim, Instant::now()))?;
 
         // Peers catch up after a short cut, and the users of a lone node talk among themselves.
-        let mode = Mode { excess: Excess::Yield, allows_no_peers: !self.handle.is_cut_off(topic) };
+        let mode = Mode { excess: Excess::Yield, allows_no_peers: !self.logs.is_cut_off(topic) };
         overlay.gossip.publish_with(topic, payload, mode).await.map_err(|error| match error {
             PublishError::RateLimited { retry_after_ms, .. } => {
                 Refusal::NodeLimit(Duration::from_millis(retry_after_ms))
             }
-            error => unavailable(&error),
+            error => Refusal::Unavailable(error.to_string()),
         })
     }
 }
