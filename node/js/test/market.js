@@ -88,7 +88,7 @@ test('each task is done, honest workers gain, and the copier loses', { timeout: 
     assert.equal(status, 0, log);
     assert.match(log, new RegExp(`^${TASKS} of ${TASKS} tasks are done, and ${3 * TASKS} verdicts are recorded$`, 'm'));
     assert.ok(rate > 0.9 * MESSAGES_A_SECOND, String(rate));
-    const scores = () => Promise.all(workers.map(async ({ peer }) => (await board.call('p2p_v1_reputation', peer)).best.peer.director));
+    const scores = () => Promise.all(workers.map(async ({ peer }) => (await board.call('p2p_v1_reputation', peer)).best.peer.scores.director));
     await until('the scores', async () => (await scores())[0] !== 500);
     assert.deepEqual(await scores(), [500 + 5 * TASKS, 500 + 5 * TASKS, 500 - 10 * TASKS]);
 });
