@@ -1,6 +1,6 @@
 /**
- * Two users chat in Chromium, through two public nodes behind the nginx of docs/public-node.md. With `NSN_RELEASED`, a
- * third reads at a node of the last release, which is the only way between the two.
+ * Two users chat in Chromium, through two public nodes behind the nginx of docs/public-node.md. With `NSN_RELEASED`, the
+ * third node is one of the last release.
  */
 import assert from 'node:assert/strict';
 import { execSync } from 'node:child_process';
@@ -20,7 +20,6 @@ const chain = await chainWith(keys, { program: RELEASED });
 const hub = await startNode('hub', '--super-node', { chain, program: RELEASED });
 const nodes = [];
 for (const name of ['first', 'second']) nodes.push(await startNode(name, '--relay', { chain, settings: CHAT, join: hub }));
-if (RELEASED) await nodes[0].call('p2p_v1_ban', nodes[1].peer, null, 'only through the hub');
 
 const site = join(folder, 'site');
 await cp(join(DOCS, 'examples/chat/index.html'), join(site, 'index.html'));
@@ -71,22 +70,20 @@ async function visit(port, pair) {
 test('each message appears once, also across a restart', { timeout: 240_000 }, async () => {
     await meshes(...nodes);
     const users = [await visit(ports[0], keys[0]), await visit(ports[1], keys[1])];
-    const readers = [...users, await visit(ports[2])];
     const said = [];
     async function say(index, text) {
         await users[index].say(text);
         said.push(`${keys[index].address} ${text}`);
     }
     const shown = async (reader) => (await reader.lines()).filter((line) => !line.startsWith('Messages may be missing'));
-    const arrive = () => Promise.all(readers.map((reader) => until('the messages', async () => (await shown(reader)).length >= said.length)));
+    const arrive = () => Promise.all(users.map((reader) => until('the messages', async () => (await shown(reader)).length >= said.length)));
 
     await say(0, 'hello');
     await say(1, '<img src=x onerror="throw 1"> & 0xcafe');
     await arrive();
 
-    // Only nodes of this version catch up.
     await nodes[1].stop();
-    if (!RELEASED) await say(0, 'while you were away');
+    await say(0, 'while you were away');
     await say(1, 'hello');
     await nodes[1].start();
     await meshes(...nodes);
@@ -94,9 +91,16 @@ test('each message appears once, also across a restart', { timeout: 240_000 }, a
     await arrive();
 
     await sleep(8000);
-    for (const reader of readers) {
+    for (const reader of users) {
         assert.deepEqual((await shown(reader)).sort(), said.toSorted());
         assert.deepEqual([reader.errors, await reader.status(), await reader.elements()], [[], '', ['SMALL', 'BDI']]);
     }
     assert.deepEqual(users.map(({ signatures }) => signatures), [1, 1]);
+});
+
+test('a message passes through the third node, where a visitor without a wallet reads it', { timeout: 120_000 }, async () => {
+    assert.ok(await nodes[0].call('p2p_v1_ban', nodes[1].peer, null, 'no direct way'));
+    const readers = [await visit(ports[1]), await visit(ports[2])];
+    await (await visit(ports[0], keys[0])).say('through');
+    for (const reader of readers) await until('the message', async () => (await reader.lines()).includes(`${keys[0].address} through`));
 });
