@@ -32,7 +32,8 @@ opener = build_opener(ProxyHandler({}))
 
 def build(copy: Path) -> Path:
     """Builds the copy without optimisation, and returns its program. Later runs reuse the dependencies."""
-    script = '. "$NSN/scripts/lib.sh"; nsn_env; export CARGO_TARGET_DIR=$NSN_CACHE/library'
+    script = '. "$NSN/scripts/lib.sh"; nsn_env; unset SKIP_EXAMPLE_RUNTIME_WASM_BUILD'
+    script += "; export CARGO_TARGET_DIR=$NSN_CACHE/library"
     script += '; cargo build --locked -p example-node >&2; echo "$CARGO_TARGET_DIR/debug/example-node"'
     environment = os.environ | {"NSN": str(ROOT), "CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_INCREMENTAL": "0"}
     printed = subprocess.check_output(["bash", "-ec", script], cwd=copy, env=environment, text=True)
