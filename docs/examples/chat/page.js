@@ -46,9 +46,10 @@ function show(heading, text) {
 /** Makes a handler that shows its error. @type {(work: () => Promise<void>) => (event: Event) => Promise<void>} */
 const reporting = (work) => async (event) => {
     event.preventDefault();
-    element('status').textContent = '';
+    element('status').textContent = 'Waiting for the wallet or the node.';
     try {
         await work();
+        element('status').textContent = '';
     } catch (error) {
         element('status').textContent = error instanceof Error ? error.message : String(error);
     }

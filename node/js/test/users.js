@@ -6,7 +6,9 @@ import { writeFile } from 'node:fs/promises';
 import { connect as connectTcp, createServer } from 'node:net';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from '@nsn/types/gossip';
+import { WebSocket } from 'ws';
 import { permit, sign, toBytes, toHex, verify } from '../dist/gossip/proof.js';
 import { folder, startNode, stopAll, until } from './nodes.js';
 import { CHAT, chainWith, keyOf, login, meshes } from './wallets.js';
@@ -187,7 +189,6 @@ test('a burst within the limit waits, and the largest payload passes', async () 
     const client = open(first.ws);
     const items = collect(second.ws, 'large');
     const burst = Array.from({ length: 160 }, (_, number) => ({ jsonrpc: '2.0', id: number, method: 'p2p_v1_publish', params: ['recipes', toHex(Uint8Array.of(number))] }));
-    const { WebSocket } = await import('ws');
     const socket = new WebSocket(first.ws);
     await once(socket, 'open');
     const answers = [];
@@ -199,6 +200,33 @@ test('a burst within the limit waits, and the largest payload passes', async () 
     await until('the burst', () => answers.length === burst.length && items.length === 1);
     socket.close();
     assert.deepEqual([answers.filter(({ error }) => error), items[0].bytes.length], [[], 1 << 20]);
+});
+
+test('more iterators than subscriptions get their messages', async () => {
+    const client = open(second.ws);
+    const rooms = Array.from({ length: 8 }, (_, number) => `room${number}/`);
+    const firsts = rooms.map(async (prefix) => (await client.follow('tasks', { prefix }).next()).value.text);
+    await sleep(500);
+    for (const room of rooms) await open(first.ws).publish('tasks', room);
+    assert.deepEqual(await Promise.all(firsts), rooms);
+});
+
+test('subscriptions that end during a large message leave the connection usable', async () => {
+    const socket = new WebSocket(second.ws);
+    await once(socket, 'open');
+    const call = (method, ...params) => socket.send(JSON.stringify({ jsonrpc: '2.0', id: method, method, params }));
+    let ended = 0;
+    const { next: after } = await first.call('p2p_v1_messages', 'tasks');
+    const subscribe = () => call('p2p_v1_subscribe', 'tasks', { prefix: toHex(toBytes('large')), after });
+    socket.on('message', (data) => {
+        const { id, result } = JSON.parse(data);
+        if (id === 'p2p_v1_subscribe') call('p2p_v1_unsubscribe', result);
+        if (id === 'p2p_v1_unsubscribe' && ++ended < 20) subscribe();
+    });
+    subscribe();
+    await until('the subscriptions', () => ended === 20);
+    await until('an empty budget', async () => (await second.metric('nsn_rpc_unsent_message_bytes')) === 0, 10);
+    socket.close();
 });
 
 test('content get finds a result through a node that lacks it', async () => {

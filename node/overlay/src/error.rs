@@ -78,7 +78,7 @@ impl Error {
                 ErrorKind::RateLimited { retry_after: Duration::from_millis(retry_after_ms) }
             }
             PublishError::NoPeers(_) => ErrorKind::NoPeers,
-            PublishError::QueuesFull(_) | PublishError::Busy => ErrorKind::Busy,
+            PublishError::QueuesFull(_) => ErrorKind::Busy,
             PublishError::Graylisted => ErrorKind::Graylisted,
             PublishError::Clock { .. } => ErrorKind::Clock,
             PublishError::Failed(_) => ErrorKind::Other,

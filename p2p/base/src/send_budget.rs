@@ -65,6 +65,17 @@ impl Queue {
         self.reserved -= freed;
         freed
     }
+
+    /// Removes the newest message of this length. Returns the number of bytes that become free.
+    fn cancel(&mut self, bytes: usize, now: Instant) -> usize {
+        let Some(place) = self.lengths.iter().rposition(|length| *length == bytes) else {
+            return 0;
+        };
+        self.lengths.remove(place);
+        self.reserved -= bytes;
+        // What was written for it counts for the next ones.
+        bytes + self.on_written(0, now)
+    }
 }
 
 struct State {
@@ -158,9 +169,16 @@ pub struct SendQuota {
 
 impl SendQuota {
     /// Reserves memory for a message, or returns false if it must wait. At least `bytes` must then be
-    /// sent, since only that frees them.
+    /// sent or [cancelled](Self::cancel), since nothing else frees them.
     pub fn try_reserve(&self, bytes: usize, now: Instant) -> bool {
         bytes == 0 || lock(&self.state).try_reserve(self.id, bytes, now)
+    }
+
+    /// Frees the reservation of a message that is not sent after all.
+    pub fn cancel(&self, bytes: usize, now: Instant) {
+        let state = &mut *lock(&self.state);
+        let freed = state.queues.get_mut(&self.id).map_or(0, |queue| queue.cancel(bytes, now));
+        state.set_reserved(state.reserved - freed);
     }
 }
 
@@ -211,6 +229,19 @@ mod tests {
         socket.on_written(LARGEST - 1, now);
         assert!(!socket.quota().try_reserve(1, now));
         socket.on_written(1, now);
+        assert!(socket.quota().try_reserve(LARGEST, now));
+    }
+
+    #[test]
+    fn cancelled_message_blocks_no_other() {
+        let now = Instant::now();
+        let reserved = metric();
+        let socket = SendBudget::new(reserved.clone()).open(|| (), now);
+        assert!(socket.quota().try_reserve(LARGEST, now));
+        socket.on_written(100, now);
+
+        socket.quota().cancel(LARGEST, now);
+        assert_eq!(reserved.get(), 0);
         assert!(socket.quota().try_reserve(LARGEST, now));
     }
 

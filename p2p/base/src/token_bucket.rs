@@ -66,6 +66,11 @@ impl TokenBucket {
         self.0 = Some(self.full_at(now) + rate.time_for(tokens));
     }
 
+    /// Puts tokens back that were taken.
+    pub fn refund(&mut self, rate: TokenRate, tokens: u32) {
+        self.0 = self.0.and_then(|full_at| full_at.checked_sub(rate.time_for(tokens)));
+    }
+
     /// Takes one token and returns true, or returns false if there is none.
     pub fn try_take(&mut self, rate: TokenRate, now: Instant) -> bool {
         let allowed = self.available(rate, now) > 0;

@@ -73,9 +73,9 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[schemars(with = "String")]
     pub max_skew: Duration,
-    /// Publish requests in the queue of the overlay's task. Further ones wait for room, and are
-    /// refused as busy after 5 s. Those that wait for the rate limit do not count. Default: 64.
-    /// Worst case: 64 * 16 MiB = 1 GiB if all have the largest payload.
+    /// Publish requests in the queue of the overlay's task. Further ones wait for room. Those that
+    /// wait for the rate limit do not count. Default: 64. Worst case: 64 * 16 MiB = 1 GiB if all
+    /// have the largest payload.
     pub publish_queue: usize,
     /// Number of the newest received messages that readers of a control topic can get, and of this
     /// node's own; 0 leaves that to the log's size and age. Default: 0. Worst case, with a stalled

@@ -5,15 +5,8 @@ use super::{
 };
 use crate::{Closed, OverlayKey, PeerId};
 use libp2p::bytes::Bytes;
-use std::time::Duration;
 use thiserror::Error;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::timeout,
-};
-
-/// Time for which a message waits for room in the queue of the overlay's task.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+use tokio::sync::{mpsc, oneshot};
 
 /// A message that passed validation.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,9 +51,6 @@ pub enum PublishError {
     /// The send queues of all peers are full.
     #[error("send queues of all {0} peers are full: try again in a second")]
     QueuesFull(usize),
-    /// Too many requests are waiting.
-    #[error("too many pending publish requests")]
-    Busy,
     /// gossipsub failed for another reason.
     #[error("the message could not be published: {0}")]
     Failed(String),
@@ -217,8 +207,7 @@ impl GossipHandle {
         let (answer, answered) = oneshot::channel();
         let command = Command::Publish(Publication { topic, payload, mode, answer });
         // A burst within the rate limit is longer than the queue.
-        let queued = timeout(QUEUE_TIMEOUT, self.commands.send(command)).await;
-        queued.map_err(|_| self.refuse(PublishError::Busy))?.map_err(|_| Closed)?;
+        self.commands.send(command).await.map_err(|_| Closed)?;
         answered.await.map_err(|_| Closed)?
     }
 
@@ -230,16 +219,13 @@ impl GossipHandle {
     pub async fn explain_score(&self, peer: PeerId) -> Result<PeerScore, ExplainError> {
         let (answer, answered) = oneshot::channel();
         self.commands.try_send(Command::Explain { peer, answer }).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => self.refuse(ExplainError::Busy),
+            mpsc::error::TrySendError::Full(_) => {
+                self.metrics.commands_refused.with_label_values(&["gossip"]).inc();
+                ExplainError::Busy
+            }
             mpsc::error::TrySendError::Closed(_) => Closed.into(),
         })?;
         Ok(answered.await.map_err(|_| Closed)?)
-    }
-
-    /// Counts a command that has found no room in the queue.
-    fn refuse<E>(&self, busy: E) -> E {
-        self.metrics.commands_refused.with_label_values(&["gossip"]).inc();
-        busy
     }
 
     /// Subscribes to new messages of a topic. A slow subscriber misses the oldest messages first.
@@ -290,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queue_that_stays_full_returns_busy() {
+    async fn full_queue_refuses_only_an_explanation() {
         let config = Config { publish_queue: 1, ..Config::default() };
         let (handle, ends) = channels_of(&config);
         let waiting = tokio::spawn({
@@ -300,7 +286,7 @@ mod tests {
         while ends.commands.is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(handle.publish(Topic::Tasks, vec![]).await, Err(PublishError::Busy));
+        assert_eq!(handle.explain_score(PeerId::random()).await.err(), Some(ExplainError::Busy));
         drop(ends);
         assert_eq!(waiting.await.unwrap(), Err(PublishError::Closed(Closed)));
     }

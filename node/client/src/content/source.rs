@@ -89,27 +89,31 @@ impl FetchSource {
             Err(error) => return Err(error),
         };
 
-        let providers = self.providers(id).await;
-        if providers.is_empty() {
-            return Err(error);
+        match (self.providers(id).await, error) {
+            (Some(providers), _) if !providers.is_empty() => {
+                self.try_relays(&providers, bar, &mut fetch).await
+            }
+            (Some(_), Error::Refused(message)) => Err(Error::Refused(format!(
+                "the directory lists no reachable provider of this content, and {message}"
+            ))),
+            (_, error) => Err(error),
         }
-        self.try_relays(&providers, bar, &mut fetch).await
     }
 
-    /// The addresses of a content's providers. There are none if the user has chosen the source, or if the node is a
-    /// relay: that has asked them already, and the command may be a test of it.
-    async fn providers(&self, id: ContentId) -> Vec<Address> {
+    /// The addresses of a content's providers. `None` if the lookup fails, if the user has chosen the source, or if the
+    /// node is a relay: that has asked them already, and the command may be a test of it.
+    async fn providers(&self, id: ContentId) -> Option<Vec<Address>> {
         let is_chosen = self.from.is_some() || self.region.is_some();
-        let Some(rpc) = self.node.rpc().ok().filter(|_| !is_chosen) else { return Vec::new() };
+        let rpc = self.node.rpc().ok().filter(|_| !is_chosen)?;
         let status: Shards =
             rpc.request("relay_v1_status", rpc_params![]).await.unwrap_or_default();
         if status.relay.is_some() {
-            return Vec::new();
+            return None;
         }
 
         let found = rpc.request("content_v1_findProviders", rpc_params![id.to_string(), RELAYS]);
-        let providers: Vec<Provider> = found.await.unwrap_or_default();
-        providers.iter().flat_map(|provider| routable(&provider.addresses)).collect()
+        let providers: Vec<Provider> = found.await.ok()?;
+        Some(providers.iter().flat_map(|provider| routable(&provider.addresses)).collect())
     }
 
     async fn try_relays<T>(

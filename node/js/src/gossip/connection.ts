@@ -1,8 +1,10 @@
 /** JSON-RPC over a WebSocket that is opened again whenever it is needed. */
 
-/** The codes of errors that end by themselves: a service that is down, and a call that has failed for now. */
+/** Codes of the node's errors. */
+export const METHOD_NOT_FOUND = -32601;
+export const INVALID_PARAMS = -32602;
 const SERVICE_DOWN = -33001;
-const FAILED = -33002;
+export const FAILED = -33002;
 
 /** Time between attempts if the node names none, in milliseconds. Up to as much is added, so that clients spread. */
 const RETRY_MS = 500;
@@ -47,26 +49,10 @@ export class GossipError extends Error {
 /** Whether the same call can succeed later. */
 export const isTemporary = (error: GossipError): boolean => error.retryAfterMs !== undefined;
 
-/** Whether a reader goes on after an error. A node that is short of memory or subscriptions names no time. */
-export const isPassing = (error: unknown): boolean => error instanceof GossipError && (isTemporary(error) || error.code === FAILED);
-
 export const retryPause = (): number => RETRY_MS * (1 + Math.random());
 
 const closedError = () => new GossipError('the client was closed', { reason: 'closed' });
 const lostError = () => new GossipError('the connection was lost', { reason: 'connection_lost', retry_after_ms: retryPause() });
-
-/** Waits for a time, or until `signal` aborts. */
-export function pause(milliseconds: number, signal: AbortSignal): Promise<void> {
-    return new Promise((resolve) => {
-        const end = () => {
-            clearTimeout(timer);
-            signal.removeEventListener('abort', end);
-            resolve();
-        };
-        const timer = setTimeout(end, signal.aborted ? 0 : milliseconds);
-        signal.addEventListener('abort', end);
-    });
-}
 
 /** A response or a notification. */
 interface Incoming {
@@ -91,10 +77,10 @@ class Inbox {
     #wake: (() => void) | undefined;
 
     push(value: unknown, length: number): void {
+        this.#hasEnded ||= this.#length > MAX_UNREAD;
         if (this.#hasEnded) return;
         this.#items.push({ value, length });
         this.#length += length;
-        this.#hasEnded = this.#length > MAX_UNREAD;
         this.#wake?.();
     }
 
@@ -223,7 +209,9 @@ async function webSocketClass(): Promise<typeof WebSocket> {
 /** The connection to a node. */
 export class Connection {
     readonly #url: URL;
-    readonly #closing = new AbortController();
+    /** Each ends a pause. */
+    readonly #wakers = new Set<() => void>();
+    #isClosed = false;
     #session: Session | undefined;
     #genesis: string | undefined;
 
@@ -232,14 +220,27 @@ export class Connection {
         if (!/^wss?:$/.test(this.#url.protocol)) throw new TypeError("the node's URL must begin with ws:// or wss://");
     }
 
-    /** Aborts when the client is closed. */
-    get closed(): AbortSignal {
-        return this.#closing.signal;
+    isClosed(): boolean {
+        return this.#isClosed;
     }
 
     close(): void {
-        this.#closing.abort();
+        this.#isClosed = true;
         this.#session?.end();
+        for (const wake of this.#wakers) wake();
+    }
+
+    /** Waits for a time, or until the client is closed. */
+    pause(milliseconds: number): Promise<void> {
+        return new Promise((resolve) => {
+            const wake = () => {
+                clearTimeout(timer);
+                this.#wakers.delete(wake);
+                resolve();
+            };
+            const timer = setTimeout(wake, this.#isClosed ? 0 : milliseconds);
+            this.#wakers.add(wake);
+        });
     }
 
     /** Waits until the node is connected, for at most `milliseconds` and one attempt. */
@@ -247,13 +248,13 @@ export class Connection {
         const deadline = performance.now() + milliseconds;
         const Socket = await webSocketClass();
         for (;;) {
-            if (this.closed.aborted) throw closedError();
+            if (this.#isClosed) throw closedError();
             if (!this.#session || this.#session.hasEnded) this.#session = new Session(new Socket(this.#url));
 
             const session = this.#session;
             if ((await session.opened) && !session.hasEnded) return;
             if (performance.now() >= deadline) throw new GossipError(`cannot connect to ${this.#url.host}`, { reason: 'not_connected' });
-            await pause(retryPause(), this.closed);
+            await this.pause(retryPause());
         }
     }
 

@@ -1,11 +1,8 @@
 /** Reads a topic across lost connections and restarts of the node. */
 
 import type { MessagePage, TopicMessage } from '../generated/methods.js';
-import { type Connection, GossipError, isPassing, pause, retryPause } from './connection.js';
+import { type Connection, FAILED, GossipError, INVALID_PARAMS, isTemporary, retryPause } from './connection.js';
 import { fromHex, hash, toBytes, toHex, verify } from './proof.js';
-
-/** The code with which version 0.4.0 refuses the option `gaps`. */
-const INVALID_PARAMS = -32602;
 
 /** Number of messages that are remembered to drop repeats: five minutes of a bound node at its full rate. */
 const MAX_SEEN = 100_000;
@@ -99,31 +96,41 @@ class Reader {
 export async function* follow(connection: Connection, topic: string, options: FollowOptions): AsyncGenerator<Message | Gap, void> {
     const filter = { prefix: toHex(toBytes(options.prefix ?? '')), own: options.own ?? false };
     const reader = new Reader(topic, options.after === '' ? undefined : options.after);
+    /** Version 0.4.0 refuses this option. */
     let gapOption: { gaps?: true } = { gaps: true };
+
+    /** Reads until a page is empty. */
+    async function* readPages(genesis: string): AsyncGenerator<Message | Gap, void> {
+        let page: MessagePage;
+        do {
+            page = await connection.call<MessagePage>('p2p_v1_messages', [topic, { ...filter, after: reader.after }]);
+            for (const raw of page.messages) yield* reader.take(raw, genesis);
+            if (page.gap && !page.messages.some(({ gap }) => gap)) yield* reader.gap(page.next);
+            reader.after = page.next;
+        } while (page.messages.length > 0);
+    }
+
+    /** Whether the node has refused the last subscription, since a connection can have only six. */
+    let isRefused = false;
 
     async function* read(): AsyncGenerator<Message | Gap, void> {
         await connection.opened();
         const genesis = await connection.genesis();
         // A subscription would begin with the next message, and tell no position before that. A page also shows a gap
         // at version 0.4.0 at once.
-        if (reader.after === undefined || !gapOption.gaps) {
-            const page = await connection.call<MessagePage>('p2p_v1_messages', [topic, { ...filter, after: reader.after }]);
-            for (const raw of page.messages) yield* reader.take(raw, genesis);
-            if (page.gap && !page.messages.some(({ gap }) => gap)) yield* reader.gap(page.next);
-            reader.after = page.next;
-        }
+        if (reader.after === undefined || !gapOption.gaps || isRefused) yield* readPages(genesis);
         const params = [topic, { ...filter, ...gapOption, after: reader.after }];
         for await (const raw of connection.subscribe<TopicMessage>(params)) yield* reader.take(raw, genesis);
     }
 
-    const isClosed = () => connection.closed.aborted;
-    while (!isClosed()) {
+    while (!connection.isClosed()) {
         try {
             yield* read();
         } catch (error) {
-            const lacksGaps = error instanceof GossipError && error.code === INVALID_PARAMS && gapOption.gaps;
-            if (lacksGaps) gapOption = {};
-            else if (isClosed() || isPassing(error)) await pause(retryPause(), connection.closed);
+            const code = error instanceof GossipError ? error.code : undefined;
+            isRefused = code === FAILED;
+            if (code === INVALID_PARAMS && gapOption.gaps) gapOption = {};
+            else if (connection.isClosed() || isRefused || (error instanceof GossipError && isTemporary(error))) await connection.pause(retryPause());
             else throw error;
         }
     }

@@ -1,6 +1,6 @@
 /** A client for gossip, for browsers and Node.js. It connects again by itself, and loses no message in silence. */
 
-import { Connection, GossipError, isTemporary, pause } from './connection.js';
+import { Connection, GossipError, isTemporary, METHOD_NOT_FOUND } from './connection.js';
 import { follow, type FollowOptions, type Gap, type Message } from './follow.js';
 import { type Permission, permit, sign, type SignInOptions, toBytes, toHex } from './proof.js';
 
@@ -64,16 +64,22 @@ async function retry<T>(connection: Connection, repeatable: (error: GossipError)
 
             const wait = error.retryAfterMs ?? 0;
             if (performance.now() + wait >= deadline) throw error;
-            await pause(wait, connection.closed);
+            await connection.pause(wait);
         }
     }
 }
 
+const isLost = (error: unknown) => error instanceof GossipError && error.reason === 'connection_lost';
+const doubt = () => new GossipError('the connection was lost, so the message may or may not have been sent', { reason: 'connection_lost' });
+
 async function publish(connection: Connection, topic: string, bytes: Uint8Array, options: PublishOptions): Promise<void> {
     const params = [topic, toHex(bytes), { allow_no_peers: options.allowNoPeers ?? false }];
     // After a lost connection the node may have sent it, and would send it again as a new message.
-    const repeatable = (error: GossipError) => error.retryAfterMs !== undefined && error.reason !== 'connection_lost';
-    await retry(connection, repeatable, () => connection.call('p2p_v1_publish', params));
+    const attempt = () =>
+        connection.call('p2p_v1_publish', params).catch((error: unknown) => {
+            throw isLost(error) ? doubt() : error;
+        });
+    await retry(connection, isTemporary, attempt);
 }
 
 class SignedInUser implements User {
@@ -100,7 +106,7 @@ class SignedInUser implements User {
             try {
                 return await this.#connection.call<string>('p2p_v1_submit', [topic, payload]);
             } catch (error) {
-                if (error instanceof GossipError && error.reason === 'connection_lost') doubtful = payload;
+                if (isLost(error)) doubtful = payload;
                 if (error instanceof GossipError && error.nodeTimeMs !== undefined) this.#setClock(error.nodeTimeMs);
                 throw error;
             }
@@ -110,8 +116,9 @@ class SignedInUser implements User {
         try {
             return await retry(this.#connection, repeatable, attempt);
         } catch (error) {
-            if (!doubtful) throw error;
-            throw new GossipError('the connection was lost, so the message may or may not have been sent', { reason: 'connection_lost' });
+            if (doubtful) throw doubt();
+            if (!(error instanceof GossipError) || error.code !== METHOD_NOT_FOUND) throw error;
+            throw new GossipError('this node takes no messages of users: it needs version 0.5.0', { reason: 'not_allowed' }, error.code);
         }
     }
 

@@ -133,7 +133,8 @@ export async function permit(genesis: string, options: SignInOptions): Promise<P
     const expires = littleEndian(Math.floor(Date.now() / 1000) + DAY_SECONDS / 2, FIELDS.expires);
     const text = permissionText(genesis, options.prefix, { account, pageKey, expires });
 
-    const answer = await options.sign(toHex(text));
+    const answer: unknown = await options.sign(toHex(text));
+    if (typeof answer !== 'string' && !(answer instanceof Uint8Array)) throw new TypeError('`sign` must return only the signature');
     const signed = identify(typeof answer === 'string' ? fromHex(answer) : answer, text, account);
     const prefix = toBytes(options.prefix);
     const fields = { prefixLength: Uint8Array.of(prefix.length), account, pageKey, expires, ...signed, marker: MARKER };

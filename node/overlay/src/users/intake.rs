@@ -173,10 +173,16 @@ impl Intake {
         ids.peek(&id).copied().or_else(|| ids.put(id, Progress::Pending))
     }
 
+    /// Publishes a verified message within the shares.
     async fn publish(&self, topic: Topic, payload: Vec<u8>, claim: &Claim) -> Result<(), Refusal> {
+        self.with_shares(topic, |shares| shares.take(claim, Instant::now()))?;
+        let result = self.send(topic, payload).await;
+        result.inspect_err(|_| self.with_shares(topic, |shares| shares.refund(claim)))
+    }
+
+    async fn send(&self, topic: Topic, payload: Vec<u8>) -> Result<(), Refusal> {
         let not_running = || Refusal::Unavailable("its overlay is not running".to_owned());
         let overlay = self.overlay.current().ok_or_else(not_running)?;
-        self.with_shares(topic, |shares| shares.take(claim, Instant::now()))?;
 
         // Peers catch up after a short cut, and the users of a lone node talk among themselves.
         let mode = Mode { excess: Excess::Yield, allows_no_peers: !self.logs.is_cut_off(topic) };

@@ -17,7 +17,9 @@ pub(crate) enum Refusal {
         "this node does not take this prefix on this topic: its operator can add it to overlay.gossip.user_prefixes"
     )]
     NotAllowed,
-    #[error("the permission has expired, or holds for more than a day: sign a new one")]
+    #[error(
+        "the permission has expired, or holds for more than a day: check the device's clock, and sign a new one"
+    )]
     Expired,
     #[error("the time of the message differs from this node's clock: sign it again")]
     WrongTime { now_ms: u64 },

@@ -99,6 +99,21 @@ impl Shares {
         self.users.take(self.rate, tokens(claim.cost * USERS_DIVISOR), now);
         Ok(())
     }
+
+    /// Takes back all charges of a message that the node could not send.
+    pub(super) fn refund(&mut self, claim: &Claim) {
+        let address = claim.address.and_then(|address| self.addresses.peek_mut(&address));
+        let buckets = [
+            (address, ADDRESS_DIVISOR),
+            (self.accounts.peek_mut(&claim.account), ACCOUNT_DIVISOR),
+            (Some(&mut self.users), USERS_DIVISOR),
+        ];
+        for (bucket, divisor) in buckets {
+            if let Some(bucket) = bucket {
+                bucket.refund(self.rate, tokens(claim.cost * divisor));
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -134,6 +149,18 @@ mod tests {
         let others = flood(&mut shares, now, |number| claim(number, number));
         assert_eq!(others, (50, Refusal::NodeLimit(COST * 2)));
         assert_eq!(shares.begin(&claim(255, 255), now + COST * 16), Ok(()));
+    }
+
+    #[test]
+    fn messages_that_the_node_fails_to_send_cost_nothing() {
+        let now = Instant::now();
+        let mut shares = Shares::new(BURST);
+        for _ in 0..100 {
+            shares.begin(&claim(1, 1), now).unwrap();
+            shares.take(&claim(1, 1), now).unwrap();
+            shares.refund(&claim(1, 1));
+        }
+        assert_eq!(flood(&mut shares, now, |_| claim(1, 1)).0, 10);
     }
 
     #[test]

@@ -181,8 +181,15 @@ pub(super) async fn forward_messages(
 
         pause = FIRST_PAUSE;
         log.consume_item(&item);
-        let Some(message) = encode(&sink, &encoder, item) else { break };
-        if sink.send(message).await.is_err() {
+        let is_sent = match encode(&sink, &encoder, item) {
+            Some(message) => sink.send(message).await.is_ok(),
+            None => false,
+        };
+        if !is_sent {
+            // The connection can outlast the subscription.
+            if let Some(quota) = &quota {
+                quota.cancel(bytes, Instant::now());
+            }
             break;
         }
     }
