@@ -130,7 +130,7 @@ class Version:
         for item in self.items(name).values():
             source = item.source
             if source != name and source.startswith("nsn_"):
-                own = re.compile(rf"(pub( \w+)*|impl.* for) {source}(::\w+)*::{item.name}\b")
+                own = re.compile(rf"((#\S+ )*pub( \w+)*|impl(.* for)?) {source}(::\w+)*::{item.name}\b")
                 yield from filter(own.match, self.signatures(source))
 
     def fields(self, item: Item, path: str, parents: tuple[str, ...] = ()) -> Iterator[str]:
@@ -156,7 +156,8 @@ class Version:
     def lines(self, name: str, moves: dict[str, str]) -> set[str]:
         """All lines of a crate. Items that have moved get the paths by which users still name them."""
         fields = (line for path, item in self.items(name).items() for line in self.fields(item, path))
-        lines = {*self.signatures(name), *self.reexported(name), *fields}
+        modules = (f"pub mod {path.rpartition('::')[0]}" for path in self.items(name))
+        lines = {*self.signatures(name), *self.reexported(name), *modules, *fields}
         return {ITEM_PATH.sub(lambda path: moves.get(short_path(path[0]), path[0]), line) for line in lines}
 
 
@@ -198,6 +199,12 @@ def has_gained_parameters(line: str, today: set[str]) -> bool:
     return old is not None and any(new.group(1, 3) == old.group(1, 3) and new[2].startswith(old[2]) for new in methods)
 
 
+def may_gain_fields(path: str, item: Item) -> bool:
+    """Whether a struct is defined among the settings or answers, or re-exported among the answers."""
+    definition = "::".join(item.crate["paths"][str(item.number)]["path"])
+    return MAY_GAIN_FIELDS.match(definition) is not None or (item.kind == "struct" and "::rpc::" in path)
+
+
 def breaking_additions(path: str, old: Item, new: Item) -> Iterator[str]:
     """The new members of an item that a user's code would have to name, and variants that have moved."""
     if old.kind != new.kind or new.kind not in ("trait", "enum", "struct", "variant"):
@@ -217,7 +224,7 @@ def breaking_additions(path: str, old: Item, new: Item) -> Iterator[str]:
             yield from breaking_additions(f"{path}::{name}", before[name], after[name])
     elif old.is_exhaustive() and not new.is_exhaustive():
         yield f"{path} can no longer be constructed"
-    elif old.is_exhaustive() and not MAY_GAIN_FIELDS.match("::".join(old.crate["paths"][str(old.number)]["path"])):
+    elif old.is_exhaustive() and not may_gain_fields(path, old):
         yield from (f"{path}.{name} is new, and is no setting or answer" for name in after.keys() - before.keys())
 
 

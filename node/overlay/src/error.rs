@@ -68,7 +68,9 @@ impl Error {
         self.kind
     }
 
-    pub(crate) fn of_publish(error: PublishError) -> Self {
+    // The hidden functions take internal types. The released error of `nsn-service` converts from those.
+    #[doc(hidden)]
+    pub fn of_publish(error: PublishError) -> Self {
         let kind = match error {
             PublishError::TooLarge { .. }
             | PublishError::InvalidPayload(_)
@@ -87,7 +89,8 @@ impl Error {
         Self::new(kind, error)
     }
 
-    pub(crate) fn of_connect(error: ConnectError) -> Self {
+    #[doc(hidden)]
+    pub fn of_connect(error: ConnectError) -> Self {
         let kind = match error {
             ConnectError::NotAllowed(_) => ErrorKind::InvalidArgument,
             ConnectError::Refused(_) => ErrorKind::Refused,
@@ -98,7 +101,8 @@ impl Error {
         Self::new(kind, error)
     }
 
-    pub(crate) fn of_ban(error: BanError) -> Self {
+    #[doc(hidden)]
+    pub fn of_ban(error: BanError) -> Self {
         let kind = match error {
             BanError::Reason | BanError::Duration | BanError::OwnKey => ErrorKind::InvalidArgument,
             BanError::Full => ErrorKind::Full,

@@ -208,7 +208,7 @@ impl Services {
 
     /// Gossip, the directory and reputation, for the host's own services.
     pub fn overlay(&self) -> OverlayHandle {
-        OverlayHandle(self.running.overlay.handle())
+        OverlayHandle { inner: self.running.overlay.handle() }
     }
 
     /// The Tokio runtime of the services, for a watchdog.

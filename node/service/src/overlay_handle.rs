@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use nsn_overlay::{ErrorKind, KeyProvider, PublishOptions, ReadOptions, Subscription};
-use nsn_p2p::{connections::Ban, gossip::Topic};
+use nsn_p2p::{
+    connections::{Ban, BanError},
+    gossip::{PublishError, Topic},
+    peers::ConnectError,
+};
 use pallet_reputation_runtime_api::Scores;
 
 /// Why a call of an [`OverlayHandle`] has failed.
@@ -43,15 +47,35 @@ impl From<nsn_overlay::Error> for OverlayError {
     }
 }
 
+impl From<PublishError> for OverlayError {
+    fn from(error: PublishError) -> Self {
+        nsn_overlay::Error::of_publish(error).into()
+    }
+}
+
+impl From<ConnectError> for OverlayError {
+    fn from(error: ConnectError) -> Self {
+        nsn_overlay::Error::of_connect(error).into()
+    }
+}
+
+impl From<BanError> for OverlayError {
+    fn from(error: BanError) -> Self {
+        nsn_overlay::Error::of_ban(error).into()
+    }
+}
+
 /// Gossip, directory and reputation for a service in the node's process. Cheap to clone.
 ///
 /// To tell the causes of [`OverlayError::Failed`] apart, convert it into an [`nsn_overlay::OverlayHandle`].
 #[derive(Clone)]
-pub struct OverlayHandle(pub(crate) nsn_overlay::OverlayHandle);
+pub struct OverlayHandle {
+    pub(crate) inner: nsn_overlay::OverlayHandle,
+}
 
 impl From<OverlayHandle> for nsn_overlay::OverlayHandle {
     fn from(handle: OverlayHandle) -> Self {
-        handle.0
+        handle.inner
     }
 }
 
@@ -59,7 +83,7 @@ impl From<OverlayHandle> for nsn_overlay::OverlayHandle {
 impl OverlayHandle {
     /// See [`nsn_overlay::OverlayHandle::ready`], also for the errors.
     pub async fn ready(&self) -> Result<(), OverlayError> {
-        Ok(self.0.ready().await?)
+        Ok(self.inner.ready().await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::publish`], also for the errors.
@@ -69,7 +93,7 @@ impl OverlayHandle {
         payload: Vec<u8>,
         options: PublishOptions,
     ) -> Result<(), OverlayError> {
-        Ok(self.0.publish(topic, payload, options).await?)
+        Ok(self.inner.publish(topic, payload, options).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::subscribe`], also for the errors.
@@ -78,27 +102,27 @@ impl OverlayHandle {
         topic: Topic,
         options: &ReadOptions,
     ) -> Result<Subscription, OverlayError> {
-        Ok(self.0.subscribe(topic, options)?)
+        Ok(self.inner.subscribe(topic, options)?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::provide`], also for the errors.
     pub async fn provide(&self, key: &str) -> Result<bool, OverlayError> {
-        Ok(self.0.provide(key).await?)
+        Ok(self.inner.provide(key).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::stop_providing`], also for the errors.
     pub async fn stop_providing(&self, key: &str) -> Result<bool, OverlayError> {
-        Ok(self.0.stop_providing(key).await?)
+        Ok(self.inner.stop_providing(key).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::find_providers`], also for the errors.
     pub async fn find_providers(&self, key: &str) -> Result<Vec<KeyProvider>, OverlayError> {
-        Ok(self.0.find_providers(key).await?)
+        Ok(self.inner.find_providers(key).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::connect`], also for the errors.
     pub async fn connect(&self, address: &str) -> Result<String, OverlayError> {
-        Ok(self.0.connect(address).await?)
+        Ok(self.inner.connect(address).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::ban`], also for the errors.
@@ -108,11 +132,11 @@ impl OverlayHandle {
         duration: Option<Duration>,
         reason: &str,
     ) -> Result<Ban, OverlayError> {
-        Ok(self.0.ban(target, duration, reason).await?)
+        Ok(self.inner.ban(target, duration, reason).await?)
     }
 
     /// See [`nsn_overlay::OverlayHandle::reputation`], also for the errors.
     pub fn reputation(&self, peer: &str) -> Result<Option<Scores>, OverlayError> {
-        Ok(self.0.reputation(peer)?)
+        Ok(self.inner.reputation(peer)?)
     }
 }

@@ -7,7 +7,9 @@ use super::Error;
 
 /// The parts of a chain's specification on which settings depend.
 #[derive(Clone, Debug)]
-pub struct ChainDefaults(pub(super) extension::ChainDefaults);
+pub struct ChainDefaults {
+    pub(super) overlay: extension::ChainDefaults,
+}
 
 impl ChainDefaults {
     /// Reads them from a specification.
@@ -15,12 +17,14 @@ impl ChainDefaults {
     /// # Errors
     /// If its [`STUN_PROPERTY`](super::STUN_PROPERTY) is no list of at most 16 servers.
     pub fn of(spec: &dyn ChainSpec) -> Result<Self, Error> {
-        extension::ChainDefaults::of(spec).map(Self).map_err(|error| Error(error.to_string()))
+        let overlay =
+            extension::ChainDefaults::of(spec).map_err(|error| Error(error.to_string()))?;
+        Ok(Self { overlay })
     }
 }
 
 impl From<ChainType> for ChainDefaults {
     fn from(kind: ChainType) -> Self {
-        Self(kind.into())
+        Self { overlay: kind.into() }
     }
 }

@@ -245,8 +245,8 @@ impl EffectiveSettings {
     /// # Errors
     /// If a setting is invalid on this chain, or a test option is used on a public chain.
     pub fn for_chain(mut self, chain: ChainDefaults, mdns: bool) -> Result<Self, Error> {
-        chain.0.apply(&mut self.settings.overlay, mdns);
-        let is_test_chain = chain.0.is_test_chain();
+        chain.overlay.apply(&mut self.settings.overlay, mdns);
+        let is_test_chain = chain.overlay.is_test_chain();
         if is_test_chain {
             // Several nodes on one machine are common here, and find each other without fixed ports.
             self.settings.shards.server.free_port_if_taken =
@@ -281,7 +281,7 @@ impl EffectiveSettings {
         let chain = ChainDefaults::of(&*config.chain_spec)?;
         if self.settings.http.upload.is_enabled()
             && config.role.is_authority()
-            && chain.0.kind != ChainType::Development
+            && chain.overlay.kind != ChainType::Development
         {
             return Err(Error("a validator takes no uploads, since they could make it miss blocks: set http.upload.room on another super-node".into()));
         }

@@ -59,15 +59,18 @@ documented! {
     }
 }
 
-/// Implements the methods.
-pub struct LiveRpc {
+/// What the methods use.
+pub(crate) struct Deps {
     pub(crate) relay: ServiceSlot<nsn_relay::Relay>,
     pub(crate) catalogue: Catalogue,
 }
 
+/// Implements the methods.
+pub struct LiveRpc(pub(crate) Deps);
+
 impl LiveRpc {
     fn live(&self) -> RpcResult<Arc<Live>> {
-        let gateway = super::shard_service(&self.relay)?.gateway().borrow().clone();
+        let gateway = super::shard_service(&self.0.relay)?.gateway().borrow().clone();
         gateway
             .map(|it| Arc::clone(it.live()))
             .ok_or_else(|| failed("the shard service is starting"))
@@ -82,7 +85,7 @@ impl LiveApiServer for LiveRpc {
         finalized: Option<bool>,
     ) -> RpcResult<Option<ChannelStatus>> {
         let account = nsn_primitives::parse_account(&account).map_err(bad_argument)?;
-        let catalogue = self.catalogue.with_finality(finalized == Some(true));
+        let catalogue = self.0.catalogue.with_finality(finalized == Some(true));
         let channel = catalogue.channel(account.into()).await.map_err(failed)?;
         let streams = self.live().map(|live| live.streams()).unwrap_or_default();
         Ok(channel.map(|channel| ChannelStatus {

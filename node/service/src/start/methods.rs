@@ -9,7 +9,7 @@ use crate::{
     network::Handovers,
     rpc::{
         Groups, content,
-        live::LiveRpc,
+        live::{self, LiveRpc},
         network::Network,
         relay,
         sites::SiteFinder,
@@ -67,7 +67,10 @@ impl Shared {
                 partner_links: self.partner_links.clone(),
                 threads: self.base.threads.clone(),
             }),
-            live: LiveRpc { relay: self.relay.clone(), catalogue: self.catalogue.clone() },
+            live: LiveRpc(live::Deps {
+                relay: self.relay.clone(),
+                catalogue: self.catalogue.clone(),
+            }),
             storage: Storage { relay: self.relay.clone(), catalogue: self.catalogue.clone() },
             network: Network::new(sites.clone(), handovers, chain),
             upload: UploadRpc { calls, sites },
