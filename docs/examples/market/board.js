@@ -53,13 +53,13 @@ async function run(task) {
 
 /** Fetches a result from whichever node provides it. Returns no bytes if it is too long. @type {(content: string) => Promise<Buffer>} */
 async function fetchResult(content) {
-    const { total_len: length } = JSON.parse(await command('content', 'show', content, '--json'));
+    const { total_len: length } = JSON.parse(await command('content', 'show', content, '--find', '--json'));
     if (length > MAX_RESULT) return Buffer.alloc(0);
 
     const folder = await mkdtemp(join(tmpdir(), 'market.'));
     try {
         const file = join(folder, 'result.bin');
-        await command('content', 'get', content, '--output', file);
+        await command('content', 'get', content, '--find', '--output', file);
         return await readFile(file);
     } finally {
         await rm(folder, { recursive: true });

@@ -232,8 +232,10 @@ test('subscriptions that end during a large message leave the connection usable'
 test('content get finds a result through a node that lacks it', async () => {
     await writeFile(join(folder, 'result.bin'), 'a result');
     const id = await first.publish('result.bin');
-    const printed = await until('the result', () => second.command('content', 'get', id, '-o', '-'));
+    const printed = await until('the result', () => second.command('content', 'get', id, '--find', '-o', '-'));
     assert.equal(printed, 'a result');
+    await assert.rejects(second.command('content', 'get', id, '-o', '-'), 'only on request');
+    await assert.rejects(second.command('content', 'get', '0'.repeat(64), '--find'), /found no provider/);
 });
 
 test('a reader learns of a restart, and gets no message twice', async () => {

@@ -34,14 +34,16 @@ const ADDRESSES: usize = 2;
 pub(super) struct FetchSource {
     /// Download from this relay or super-node, given as `/ip4/IP/udp/9003/quic-v1/p2p/PEER_ID`
     /// [default: the node at --rpc, or any relay if --rpc is the node's HTTPS address].
-    ///
-    /// If the node at --rpc is no relay and lacks the content, it finds the providers in the directory.
     #[arg(long, value_name = "MULTIADDR")]
     from: Option<Address>,
     /// Download from a relay in this region, found through the node at --rpc. If a relay fails, the
     /// command tries the region's other relays, and then other regions.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     region: Option<Region>,
+    /// If the node at --rpc lacks the content or serves none, download from any provider that it
+    /// finds in the directory.
+    #[arg(long, conflicts_with_all = ["from", "region"])]
+    find: bool,
     /// Fail instead of trying the relays of other regions, for example to monitor one region.
     #[arg(long, requires = "region", conflicts_with = "from")]
     strict_region: bool,
@@ -80,40 +82,30 @@ impl FetchSource {
             (None, Some(region)) => self.relays_of(region).await,
             (None, None) => self.relays_of_node().await,
         };
-        let error = match relays {
+        match relays {
             Ok(relays) => match self.try_relays(&relays, bar, &mut fetch).await {
-                Err(error) if is_not_found(&error) => error,
+                Err(error) if self.find && is_not_found(&error) => {}
                 fetched => return fetched,
             },
-            Err(error @ Error::Refused(_)) => error,
+            Err(Error::Refused(_) | Error::Argument(_)) if self.find => {}
             Err(error) => return Err(error),
-        };
-
-        match (self.providers(id).await, error) {
-            (Some(providers), _) if !providers.is_empty() => {
-                self.try_relays(&providers, bar, &mut fetch).await
-            }
-            (Some(_), Error::Refused(message)) => Err(Error::Refused(format!(
-                "the directory lists no reachable provider of this content, and {message}"
-            ))),
-            (_, error) => Err(error),
         }
+        self.try_relays(&self.providers(id).await?, bar, &mut fetch).await
     }
 
-    /// The addresses of a content's providers. `None` if the lookup fails, if the user has chosen the source, or if the
-    /// node is a relay: that has asked them already, and the command may be a test of it.
-    async fn providers(&self, id: ContentId) -> Option<Vec<Address>> {
-        let is_chosen = self.from.is_some() || self.region.is_some();
-        let rpc = self.node.rpc().ok().filter(|_| !is_chosen)?;
-        let status: Shards =
-            rpc.request("relay_v1_status", rpc_params![]).await.unwrap_or_default();
-        if status.relay.is_some() {
-            return None;
+    /// The addresses of a content's providers, by the directory.
+    async fn providers(&self, id: ContentId) -> Result<Vec<Address>, Error> {
+        let rpc = self.node.rpc()?;
+        let providers: Vec<Provider> =
+            rpc.call("content_v1_findProviders", rpc_params![id.to_string(), RELAYS]).await?;
+        let addresses: Vec<_> = providers.iter().flat_map(|it| routable(&it.addresses)).collect();
+        if addresses.is_empty() {
+            return Err(Error::Argument(format!(
+                "the node at {} found no provider of this content that this machine can reach",
+                self.node.rpc_url
+            )));
         }
-
-        let found = rpc.request("content_v1_findProviders", rpc_params![id.to_string(), RELAYS]);
-        let providers: Vec<Provider> = found.await.ok()?;
-        Some(providers.iter().flat_map(|provider| routable(&provider.addresses)).collect())
+        Ok(addresses)
     }
 
     async fn try_relays<T>(
@@ -235,7 +227,7 @@ impl FetchSource {
 
         let status = answer.map_err(|error| match rpc.explain(error) {
             Error::Refused(message) => {
-                let advice = "or specify a relay with --from, or a region with --region";
+                let advice = "or specify a relay with --from, or a region with --region, or any provider with --find";
                 Error::Refused(format!("{message}; {advice}"))
             }
             error => error,
