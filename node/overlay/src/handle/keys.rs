@@ -55,6 +55,14 @@ impl Quota {
         fits
     }
 
+    /// Undoes [`Self::try_add`], so that the next start of the overlay provides no key whose call has failed.
+    fn reset(&mut self, key: Key, before: Option<KeyState>) {
+        match before {
+            Some(state) => self.0.insert(key, state),
+            None => self.0.remove(&key),
+        };
+    }
+
     /// Returns whether the key was provided.
     fn withdraw(&mut self, key: &Key, expires: Instant) -> bool {
         let state = self.0.get_mut(key).filter(|state| **state == KeyState::Provided);
@@ -77,6 +85,7 @@ impl ApplicationKeys {
     /// Returns whether the key is announced already.
     pub(crate) async fn provide(&self, dht: &DhtHandle, key: Key) -> Result<bool, Error> {
         let mut quota = self.quota.lock().await;
+        let before = quota.0.get(&key).copied();
         if !quota.try_add(key, Instant::now()) {
             return Err(Error::new(
                 ErrorKind::Full,
@@ -88,6 +97,9 @@ impl ApplicationKeys {
         }
 
         let status = dht.provide(key, ProvideClass::Application).await;
+        if status.is_err() {
+            quota.reset(key, before);
+        }
         drop(quota);
         Ok(status.map_err(Error::of_provide)? == AnnounceStatus::Confirmed)
     }

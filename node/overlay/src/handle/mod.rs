@@ -18,7 +18,7 @@ use nsn_p2p::{
 use pallet_reputation_runtime_api::Scores;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
     keys::ApplicationKeys,
@@ -36,6 +36,9 @@ const MAX_LOOKUPS: usize = 16;
 
 /// Maximum number of providers in an answer: as many as a peer stores for one key.
 const MAX_PROVIDERS: usize = 20;
+
+/// Interval at which [`OverlayHandle::ready`] checks an overlay that has not answered.
+const READY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits of a page. Its JSON fits the default response limits of jsonrpsee's servers and clients.
 const PAGE_LIMITS: PageLimits =
@@ -87,14 +90,25 @@ impl OverlayHandle {
         self.logs.as_ref().ok_or_else(Error::not_running)
     }
 
-    /// Waits until the overlay runs. It starts a moment after the node.
+    /// Waits until the overlay runs and listens. It starts a moment after the node, or when its port is free.
     ///
     /// # Errors
     /// If the node has no overlay (`--no-overlay`).
     pub async fn ready(&self) -> Result<(), Error> {
         self.logs()?;
         let mut overlays = self.overlay.watch();
-        overlays.wait_for(Option::is_some).await.map(drop).map_err(|_| Error::not_running())
+        loop {
+            // An overlay that cannot listen has a handle for a moment, but answers no command.
+            let current = overlays.borrow_and_update().clone();
+            if let Some(overlay) = current
+                && overlay.peers.status().await.is_ok()
+            {
+                return Ok(());
+            }
+            // A busy overlay is asked again.
+            let changed = timeout(READY_INTERVAL, overlays.changed()).await;
+            changed.unwrap_or(Ok(())).map_err(|_| Error::not_running())?;
+        }
     }
 
     /// Signs a message as this node, and returns when it is queued for a peer.
@@ -203,7 +217,8 @@ impl OverlayHandle {
         self.running()?.peers.ban(target, duration, reason.to_owned()).await.map_err(Error::of_ban)
     }
 
-    /// The finalised scores of the account that a PeerId is bound to; `None` if it is unbound.
+    /// The finalised scores of the account that a PeerId is bound to; `None` if it is unbound. Call
+    /// [`Self::ready`] first, since no peer counts as bound while the node reads the scores at its start.
     ///
     /// # Errors
     /// If `peer` is neither a PeerId nor an overlay key.
