@@ -43,7 +43,8 @@ cd node/js
 # Other steps may be building or using it.
 flock . npm run --silent build
 case "${1:-}" in
-    users | chat) PATH="$PATH:/usr/sbin" exec node --test --test-reporter=spec "test/$1.js" ;;
+    users) exec node --test --test-reporter=spec test/users.js ;;
+    chat) PATH="$PATH:/usr/sbin" exec node --test --test-reporter=spec test/chat.js ;;
     accounts) exec node test/accounts.js ${2:+"$2"} ;;
     market)
         NSN_ISOLATED=1 PATH="$PATH:/usr/sbin:/sbin" exec unshare --net --pid --fork --kill-child --mount-proc \
