@@ -34,6 +34,9 @@ pub enum Command {
     New(new::New),
 
     /// Replace the runtime (the rules) of a running chain. The root account must authorise it.
+    ///
+    /// Before it signs or sends anything, the command runs a block with the new runtime on a copy of the
+    /// chain's state.
     Upgrade(upgrade::Upgrade),
 }
 

@@ -108,6 +108,17 @@ impl Bar {
         }
     }
 
+    /// Shows progress whose total is unknown.
+    pub(super) fn count(&mut self, text: &str) {
+        self.show(MESSAGE, text);
+        if let Some(plain) = &mut self.plain
+            && plain.last.elapsed() >= LINE_EVERY
+        {
+            plain.last = Instant::now();
+            print_remark(text);
+        }
+    }
+
     /// Shows a reason for not making progress, until the next call of [`Self::set`].
     pub(super) fn wait(&mut self, reason: &str) {
         self.show(MESSAGE, reason);

@@ -26,7 +26,11 @@ pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:9944";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of storage keys in an answer of the SDK.
-const MAX_KEYS: u32 = 1_000;
+pub(super) const MAX_KEYS: u32 = 1_000;
+
+/// Maximum length of a request and of an answer, in bytes. It is above a node's default of 15 MiB, so that the
+/// node itself refuses what is too long, and says so.
+const MAX_MESSAGE: u32 = 32 << 20;
 
 /// Number of further attempts after a rate limit, and the pause before each.
 const RETRIES: u32 = 10;
@@ -76,6 +80,8 @@ impl Rpc {
         let url = http_url(&node.rpc_url);
         let client = HttpClientBuilder::default()
             .request_timeout(timeout)
+            .max_request_size(MAX_MESSAGE)
+            .max_response_size(MAX_MESSAGE)
             .build(&url)
             .map_err(|error| Error::Argument(format!("--rpc {url}: {error}")))?;
         Ok(Self { client, url })

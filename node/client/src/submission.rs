@@ -78,10 +78,11 @@ impl SignArgs {
     /// Reads the key file and connects to the node.
     pub(super) async fn connect(&self) -> Result<Session, Error> {
         let signer = self.key_file.as_deref().map(Signer::from_file).transpose()?;
-        let chain = Chain::connect(&self.node.rpc_url).await?;
-        if let Some(signer) = &signer {
-            chain.check_growth(Some(signer.account())).await?;
-        }
+        let url = &self.node.rpc_url;
+        let chain = match &signer {
+            Some(signer) => Chain::connect_to_change(url, Some(signer)).await?,
+            None => Chain::connect(url).await?,
+        };
         Ok(Session { chain, signer, json: self.node.json })
     }
 }
@@ -117,12 +118,13 @@ impl Session {
         self.send(submission, Origin::SignerOnce).await
     }
 
-    /// Prints the result of a command that has needed no call.
+    /// Prints the result of a command that has needed no call. Fails if the node is not current.
     pub(super) fn report(
         &self,
         text: &str,
         fields: Vec<(&'static str, Value)>,
     ) -> Result<(), Error> {
+        self.chain.require_current()?;
         Ok(if self.json { print_line(Value::from_iter(fields)) } else { print_line(text) }?)
     }
 
@@ -156,12 +158,8 @@ pub(super) fn report_inclusion(
     done: &str,
     mut fields: Vec<(&'static str, Value)>,
 ) -> Result<(), Error> {
-    let Included { block, number, is_finalized } = included;
-    if !is_finalized {
-        print_remark(format_args!(
-            "block {number} has the call, but is not finalised yet: run `nsn-node doctor` on the node if that lasts"
-        ));
-    }
+    let Included { block, number, is_finalized, .. } = included;
+    included.remark_unless_finalized();
     if !is_json {
         return Ok(print_line(format_args!("{done} (block {number})"))?);
     }

@@ -3,18 +3,18 @@
 //! Root signs only the hash of the new runtime, which also fits a hardware wallet. Sending the
 //! runtime itself needs no key.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
 use clap::Args;
 use codec::Encode as _;
 use nsn_client::{
     ClientArgs,
-    root::{Root, sudo},
+    root::{Root, rights::Authorization, sudo},
     tx::{Chain, Signer},
 };
 use nsn_runtime::{Hash, RuntimeCall};
 use serde_json::json;
-use sp_io::hashing::{blake2_256, twox_128};
+use sp_io::hashing::blake2_256;
 
 use super::{Error, print_remark, runtime_file};
 
@@ -35,7 +35,7 @@ pub struct Upgrade {
     #[arg(long, conflicts_with = "key_file")]
     print_call: bool,
 
-    /// Go on even if this program cannot run the runtime. If the validators cannot either, the chain
+    /// Do not try the runtime first. If the validators cannot run it, or a migration fails, the chain
     /// stops.
     #[arg(long)]
     force: bool,
@@ -59,7 +59,8 @@ impl Upgrade {
             return self.node.print(json!({ "spec_version": version, "call": call }), &call);
         }
 
-        let chain = Chain::connect(&self.node.rpc_url).await?;
+        let signer = self.key_file.as_deref().map(Signer::from_file).transpose()?;
+        let chain = Chain::connect_to_change(&self.node.rpc_url, signer.as_ref()).await?;
         let current = chain.spec_version();
         if current >= version {
             return Err(Error::Argument(format!(
@@ -75,12 +76,22 @@ impl Upgrade {
             ));
         }
 
-        if !is_authorized(&chain, hash).await? {
-            self.authorize(&chain, as_root).await?;
+        self.rehearse(&chain, &code).await?;
+
+        let decoy = application(vec![0; code.len()]);
+        if Authorization::read(&chain).await?.is_some_and(|it| it.hash == hash) {
+            chain.require_current()?;
+            chain.check_length(&decoy).await?;
+        } else {
+            self.authorize(&chain, signer.as_ref(), as_root, &decoy).await?;
         }
+
         print_remark("sending it");
-        let apply = frame_system::Call::apply_authorized_upgrade { code };
-        let included = chain.submit_unsigned(RuntimeCall::System(apply)).await?;
+        let included = chain.submit_unsigned(application(code)).await.inspect_err(|_| {
+            print_remark(format_args!(
+                "while `nsn-node root show` lists the runtime, anybody can install it: repeat this command, or run `nsn-node root withdraw {hash:?}`"
+            ));
+        })?;
         let number = included.number;
         if !self.force && !chain.grows_beyond(number).await {
             return Err(Error::Argument(format!(
@@ -107,23 +118,66 @@ impl Upgrade {
         })
     }
 
-    async fn authorize(&self, chain: &Chain, call: RuntimeCall) -> Result<(), Error> {
-        let key_file = self.key_file.as_ref().ok_or_else(|| {
+    /// Runs a block with the runtime on the chain's state, unless the node does not give that.
+    async fn rehearse(&self, chain: &Chain, code: &[u8]) -> Result<(), Error> {
+        if self.force {
+            return Ok(());
+        }
+
+        let snapshot = match chain.snapshot().await {
+            Err(Error::Refused(reason)) => {
+                print_remark(format_args!(
+                    "warning: the runtime's migrations are untried, since the node does not give its state: {reason:?}"
+                ));
+                return Ok(());
+            }
+            snapshot => snapshot?,
+        };
+        let number = snapshot.header.number;
+        let slot = Duration::from_millis(snapshot.slot_ms);
+        print_remark(format_args!("running a block with it on the state of block {number}"));
+
+        let took = runtime_file::run_block(code, snapshot).map_err(|reason| {
+            Error::Argument(format!(
+                "{} fails in its first block on the chain's state, which would stop the chain, so nothing was signed: {reason}. Repair its migrations; --force goes on anyway",
+                self.file.display()
+            ))
+        })?;
+        print_remark(format_args!("that block works, and took {:.1} s", took.as_secs_f64()));
+        if took > slot / 2 {
+            print_remark(format_args!(
+                "warning: a slot has {:.1} s, so validators may miss theirs while the migrations run",
+                slot.as_secs_f64()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Signs `call` as root. `decoy` is as long as the call that sends the runtime.
+    async fn authorize(
+        &self,
+        chain: &Chain,
+        signer: Option<&Signer>,
+        call: RuntimeCall,
+        decoy: &RuntimeCall,
+    ) -> Result<(), Error> {
+        let signer = signer.ok_or_else(|| {
             Error::Argument("root has not authorised this runtime: use --key-file, or --print-call and a wallet".into())
         })?;
+        let root = Root::read(chain, self.node.json).await?;
+        // A runtime that is authorised but not sent could be installed by anybody, at any time.
+        if root.would_execute(signer, &call).await? {
+            chain.check_length(decoy).await?;
+        }
 
         print_remark("authorising it, which usually takes 10 seconds");
-        let root = Root::read(chain, self.node.json).await?;
-        let authorized = root.submit(&Signer::from_file(key_file)?, call).await;
-        authorized.map(drop).map_err(|error| {
+        root.submit(signer, call).await.map(drop).map_err(|error| {
             error.with_next_step("they approve by running this command with the same file")
         })
     }
 }
 
-async fn is_authorized(chain: &Chain, hash: Hash) -> Result<bool, Error> {
-    // The value ends with a flag: whether the version is checked.
-    let key = [twox_128(b"System"), twox_128(b"AuthorizedUpgrade")].concat();
-    let authorized = chain.read::<(Hash, bool)>(&key).await?;
-    Ok(authorized.is_some_and(|(authorized, _)| authorized == hash))
+/// The call that installs an authorised runtime.
+fn application(code: Vec<u8>) -> RuntimeCall {
+    frame_system::Call::apply_authorized_upgrade { code }.into()
 }

@@ -81,7 +81,6 @@ impl LiveKey {
         };
         if known.as_ref() != Some(&profile) {
             print_remark("setting the channel on the chain, which usually takes 10 seconds");
-            chain.check_growth(Some(account)).await?;
             let (call, deposit) = channel::set_call(&chain, Some(profile), known.is_none());
             chain.submit(&signer, call, deposit).await?;
         }

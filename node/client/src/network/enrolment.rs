@@ -132,7 +132,7 @@ impl Enrolment {
     /// If the account cannot pay the deposits afterwards, or may not take the seat.
     pub async fn prepare(&mut self) -> Result<(), Error> {
         let Some(token) = &self.token else { return Ok(()) };
-        let chain = Chain::connect(&token.url()).await?;
+        let chain = Chain::connect_to_change(&token.url(), None).await?;
         if self.takes_seat {
             seat::check(&chain, self.signer.account()).await?;
         }
@@ -295,8 +295,7 @@ async fn registered_units(chain: &Chain, key: &[u8; 32]) -> Result<Option<u32>, 
 /// Connects to the node once it has the block `needed`, and blocks would take its calls.
 async fn connect(needed: BlockNumber) -> Result<Chain, Error> {
     retry(async || {
-        let chain = Chain::connect(DEFAULT_URL).await?;
-        chain.check_growth(None).await?;
+        let chain = Chain::connect_to_change(DEFAULT_URL, None).await?;
 
         let best = chain.rpc().best_header().await?.number;
         if best < needed {

@@ -72,10 +72,13 @@ impl Invite {
             )));
         }
         let inviter = read_signer(&self.key_file)?;
-        let chain = Chain::connect(&self.node.rpc_url).await?;
+        let chain = Chain::connect_to_change(&self.node.rpc_url, Some(&inviter)).await?;
         let name = self.name.clone().unwrap_or_else(|| hex::encode(rand::random::<[u8; 6]>()));
         let token = make_token(&chain, &inviter, &name).await?;
         let state = token.state(&chain).await?;
+        if state != InvitationState::Unpaid {
+            chain.require_current()?;
+        }
 
         if self.take_back {
             if state != InvitationState::Open {

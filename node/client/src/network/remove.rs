@@ -27,7 +27,10 @@ use crate::{
     storage::{Target, binding_of, duration, target},
     text::{count, escape},
     tx::{CallError, Chain, Signer},
-    validator::seats::{self, Seats},
+    validator::{
+        guard::{self, Change},
+        seats::{self, Seats},
+    },
 };
 
 /// Number of copies that a film gets by default.
@@ -67,8 +70,7 @@ impl Remove {
     pub async fn run(&self) -> Result<(), Error> {
         let signers =
             self.key_file.iter().map(|file| read_signer(file)).collect::<Result<Vec<_>, _>>()?;
-        let chain = Chain::connect(&self.node.rpc_url).await?;
-        chain.check_growth(None).await?;
+        let chain = Chain::connect_to_change(&self.node.rpc_url, None).await?;
         let overview = read_overview(chain.rpc()).await?;
         if let Some(halt) = overview.halt_text() {
             return Err(Error::Argument(format!(
@@ -159,7 +161,8 @@ impl Remove {
 
         if has_seat {
             holds_seat.map_err(|text| Error::Argument(escape(&text)))?;
-            if let Some(risk) = seats.risk_of_removing(account) {
+            let call = pallet_validators::Call::remove { account: account.clone() };
+            if let Some(risk) = guard::objection(chain, &Change::of([&call]), &[]).await? {
                 return Err(Error::Argument(format!(
                     "this validator cannot leave, since {risk}: first add another one, or remove those that are lost"
                 )));
@@ -172,7 +175,6 @@ impl Remove {
                     root.describe()
                 ))
             })?;
-            let call = pallet_validators::Call::remove { account: account.clone() };
             let removed = root.submit(signer, sudo(call)).await;
             removed.map_err(|error| error.with_next_step("afterwards repeat this command"))?;
             self.remark(&format!("{account} validates until the session after next"));

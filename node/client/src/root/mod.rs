@@ -2,23 +2,29 @@
 
 pub(crate) mod group;
 pub(crate) mod proposal;
+pub mod rights;
 
 use nsn_runtime::{AccountId, Balance, Runtime, RuntimeCall};
 use serde_json::json;
 
 use self::{
     group::Group,
-    proposal::{Proposal, hash_of},
+    proposal::{PROPOSER_WEIGHT, Proposal, hash_of, unique_id},
 };
 use crate::{
-    Error, print_line,
+    Error, print_line, print_remark,
     text::count,
-    tx::{Chain, Included, Signer},
+    tx::{Approval, Chain, Included, Signer},
 };
 
 /// The call by which root's account makes `call` with root's rights.
 pub fn sudo(call: impl Into<RuntimeCall>) -> RuntimeCall {
     RuntimeCall::Sudo(pallet_sudo::Call::sudo { call: Box::new(call.into()) })
+}
+
+/// The call by which root makes `call` for another account. A failure of `call` does not end a batch.
+pub(crate) fn sudo_as(account: &AccountId, call: RuntimeCall) -> RuntimeCall {
+    pallet_sudo::Call::sudo_as { who: account.clone().into(), call: Box::new(call) }.into()
 }
 
 /// The root of a chain.
@@ -80,25 +86,8 @@ impl<'a> Root<'a> {
             return self.chain.submit_shared(signer, call, 0).await;
         };
 
-        let member = signer.account();
-        let call_hash = hash_of(&call);
-        let proposal = Proposal::read(self.chain, group, call_hash, None).await?;
-        let has_signed = |it: &&Proposal| {
-            it.approvals.contains(member) && it.approvals.len() < usize::from(group.threshold)
-        };
-        if let Some(proposal) = proposal.as_ref().filter(has_signed) {
-            return Err(self.waiting(group, proposal));
-        }
-
-        let deposit = if proposal.is_some() { 0 } else { deposit(group) };
-        let weight = self.chain.weight_of(member, &call).await?;
-        let approval = group.approve(member, proposal.map(|it| it.opened), call, weight);
-        let included = self.chain.submit(signer, approval, deposit).await?;
-
-        match Proposal::read(self.chain, group, call_hash, Some(included.block)).await? {
-            Some(proposal) => Err(self.waiting(group, &proposal)),
-            None => Ok(included),
-        }
+        let proposal = Proposal::read(self.chain, group, hash_of(&call), None).await?;
+        self.sign(group, signer, call, proposal.as_ref()).await
     }
 
     /// Like [`Self::submit`], but never approves. For a command that goes on to pay, which only one member should.
@@ -107,29 +96,105 @@ impl<'a> Root<'a> {
         signer: &Signer,
         call: RuntimeCall,
     ) -> Result<Included, Error> {
-        if let Some(group) = &self.group
-            && let Some(proposal) = Proposal::read(self.chain, group, hash_of(&call), None).await?
-        {
-            return Err(self.waiting(group, &proposal));
+        let Some(group) = &self.group else { return self.submit(signer, call).await };
+        if let Some(proposal) = Proposal::read(self.chain, group, hash_of(&call), None).await? {
+            return Err(self.still_waiting(group, &proposal).await?);
         }
-        self.submit(signer, call).await
+        self.check(signer)?;
+        self.sign(group, signer, call, None).await
+    }
+
+    /// Whether [`Self::submit`] would execute the call now.
+    ///
+    /// # Errors
+    /// If the node does not answer, or the key is not one of root.
+    pub async fn would_execute(&self, signer: &Signer, call: &RuntimeCall) -> Result<bool, Error> {
+        self.check(signer)?;
+        let Some(group) = &self.group else { return Ok(true) };
+
+        let proposal = Proposal::read(self.chain, group, hash_of(call), None).await?;
+        Ok(proposal.is_some_and(|it| {
+            !it.is_signed_by(signer.account(), group)
+                && it.approvals.len() + 1 >= usize::from(group.threshold)
+        }))
+    }
+
+    /// Signs `call` as a member: approves exactly this proposal of it, or makes a new one. The chain refuses the
+    /// signature if that proposal has ended, or another one was made meanwhile.
+    pub(crate) async fn sign(
+        &self,
+        group: &Group,
+        signer: &Signer,
+        call: RuntimeCall,
+        proposal: Option<&Proposal>,
+    ) -> Result<Included, Error> {
+        let member = signer.account();
+        let call_hash = hash_of(&call);
+        let (known_id, weight, deposit) = match proposal {
+            Some(it) if it.is_signed_by(member, group) => {
+                return Err(self.still_waiting(group, it).await?);
+            }
+            Some(it) => {
+                let id = it.details(self.chain).await?.id;
+                (Some(id), self.chain.weight_of(member, &call).await?, 0)
+            }
+            None => (None, PROPOSER_WEIGHT, deposit(group)),
+        };
+
+        let signature = group.approve(member, proposal.map(|it| it.opened), call, weight);
+        let included = self.chain.submit(signer, signature, deposit).await?;
+        let Some(Approval { opened, is_first }) = included.approval else { return Ok(included) };
+
+        included.remark_unless_finalized();
+        let number = included.number;
+        if is_first {
+            print_remark(format_args!(
+                "this is a new proposal (block {number}): it is in addition to any equal call that was executed before"
+            ));
+        } else {
+            print_remark(format_args!("your approval is recorded (block {number})"));
+        }
+
+        // Other members may have signed meanwhile. The signature holds also if the node no longer answers.
+        let stored = Proposal::read(self.chain, group, call_hash, Some(included.block)).await;
+        let approvals = match stored {
+            Ok(Some(stored)) => stored.approvals,
+            _ => proposal.iter().flat_map(|it| &it.approvals).chain([member]).cloned().collect(),
+        };
+        let id = known_id.unwrap_or_else(|| unique_id(call_hash, opened));
+        Err(self.waiting(group, &id, &approvals, is_first)?)
+    }
+
+    /// Reports a proposal that this command has not changed, and returns the error that ends the command.
+    async fn still_waiting(&self, group: &Group, proposal: &Proposal) -> Result<Error, Error> {
+        self.chain.require_current()?;
+        let id = proposal.details(self.chain).await?.id;
+        print_remark(format_args!(
+            "nothing was signed: this call was proposed in block {}, and still waits",
+            proposal.opened.height
+        ));
+        self.waiting(group, &id, &proposal.approvals, false)
     }
 
     /// Reports that a call waits, and returns the error that ends the command.
-    fn waiting(&self, group: &Group, proposal: &Proposal) -> Error {
-        let id = proposal.id();
-        let missing = usize::from(group.threshold).saturating_sub(proposal.approvals.len());
-        let fields = json!({ "waiting": true, "id": id, "approvals": proposal.approvals, "threshold": group.threshold });
-        if self.is_json
-            && let Err(error) = print_line(fields)
-        {
-            return error.into();
+    fn waiting(
+        &self,
+        group: &Group,
+        id: &str,
+        approvals: &[AccountId],
+        is_new: bool,
+    ) -> Result<Error, Error> {
+        if self.is_json {
+            print_line(
+                json!({ "waiting": true, "id": id, "new": is_new, "approvals": approvals, "threshold": group.threshold }),
+            )?;
         }
 
+        let missing = usize::from(group.threshold).saturating_sub(approvals.len());
         let missing = count(missing as u64, "more approval");
-        Error::Waiting(format!(
+        Ok(Error::Waiting(format!(
             "the call {id} waits for {missing}: the other members see it with `nsn-node root show`"
-        ))
+        )))
     }
 }
 

@@ -5,9 +5,7 @@
 
 use clap::Args;
 use codec::Encode as _;
-use nsn_runtime::{
-    AccountId, Balance, BlockNumber, EXISTENTIAL_DEPOSIT, ProxyType, Runtime, RuntimeCall, UNIT,
-};
+use nsn_runtime::{AccountId, Balance, EXISTENTIAL_DEPOSIT, ProxyType, RuntimeCall, UNIT};
 use serde_json::json;
 
 use super::{MemberArgs, words};
@@ -16,8 +14,9 @@ use crate::{
     root::{
         Root, deposit,
         group::Group,
-        proposal::{Proposal, hash_of},
-        sudo,
+        proposal::{Details, Proposal, hash_of},
+        rights::{Authorization, Proxy, proxies_of},
+        sudo, sudo_as,
     },
     text::{count, units},
     tx::{Chain, Signer},
@@ -33,8 +32,6 @@ const KEPT_BALANCE: Balance = 100 * UNIT;
 /// Maximum number of lapsing calls whose deposits return. A stolen key could otherwise propose so many that
 /// its own replacement fits no request.
 const MAX_CANCELLED: usize = 16;
-
-type Proxy = pallet_proxy::ProxyDefinition<AccountId, ProxyType, BlockNumber>;
 
 /// `root hand-over`.
 #[derive(Debug, Args)]
@@ -59,7 +56,9 @@ impl HandOver {
 
         if root.account != group.account() {
             hand_over(&root, &group, &signer).await?;
-        } else if root.group.is_none() {
+        } else if root.group.is_some() {
+            chain.require_current()?;
+        } else {
             // The genesis or a wallet has made this multisig root.
             root.group = Some(group.clone());
             root.submit(&signer, sudo(group.record())).await?;
@@ -83,6 +82,7 @@ async fn hand_over(root: &Root<'_>, group: &Group, signer: &Signer) -> Result<()
     let trial = read_trial(root, group).await?;
     let missing = missing_signatures(group, trial.as_ref());
     let Some(trial) = trial.filter(|_| missing == 0 && root.accepts(signer)) else {
+        root.chain.require_current()?;
         if root.is_json {
             print_line(json!({ "waiting": true, "missing_signatures": missing }))?;
         }
@@ -96,11 +96,15 @@ async fn hand_over(root: &Root<'_>, group: &Group, signer: &Signer) -> Result<()
         }));
     };
 
-    let mut calls =
-        vec![sudo(group.record()), as_account(&trial.proposer, trial.cancellation(group))];
+    let mut calls = vec![sudo(group.record()), sudo_as(&trial.proposer, trial.cancellation(group))];
     calls.extend(cancel_proposals(root, group).await?.into_iter().take(MAX_CANCELLED));
     calls.extend(move_property(root, &group.account()).await?);
     calls.push(set_key(group));
+    if let Some(Authorization { hash, .. }) = Authorization::read(root.chain).await? {
+        print_remark(format_args!(
+            "warning: the runtime {hash:?} stays authorised; `nsn-node root withdraw` ends that"
+        ));
+    }
     root.submit(signer, pallet_utility::Call::batch_all { calls }.into()).await.map(drop)
 }
 
@@ -161,25 +165,14 @@ async fn cancel_proposals(root: &Root<'_>, new: &Group) -> Result<Vec<RuntimeCal
 
     let mut calls = Vec::new();
     for proposal in Proposal::list(root.chain, old).await? {
-        let call = proposal.call(root.chain).await?;
+        let Details { id, call } = proposal.details(root.chain).await?;
         if !call.as_ref().is_some_and(|call| words::steps(call).contains(&&set_key(new))) {
             let lines = words::describe(root.chain, call.as_ref()).await;
-            print_remark(format_args!("the call {} lapses: {}", proposal.id(), lines.join("; ")));
-            calls.push(as_account(&proposal.proposer, proposal.cancellation(old)));
+            print_remark(format_args!("the call {id} lapses: {}", lines.join("; ")));
+            calls.push(sudo_as(&proposal.proposer, proposal.cancellation(old)));
         }
     }
     Ok(calls)
-}
-
-/// The proxies of an account, and its deposit for them.
-pub(super) async fn proxies_of(
-    chain: &Chain,
-    account: &AccountId,
-) -> Result<(Vec<Proxy>, Balance), Error> {
-    Ok(chain
-        .read(&pallet_proxy::Proxies::<Runtime>::hashed_key_for(account))
-        .await?
-        .unwrap_or_default())
 }
 
 /// The calls that move root's UNIT and referees to another account.
@@ -202,7 +195,7 @@ async fn move_property(root: &Root<'_>, new: &AccountId) -> Result<Vec<RuntimeCa
             }
             .into(),
         );
-        appointments.push(as_account(
+        appointments.push(sudo_as(
             new,
             pallet_proxy::Call::add_proxy { delegate: delegate.into(), proxy_type, delay }.into(),
         ));
@@ -225,9 +218,4 @@ async fn move_property(root: &Root<'_>, new: &AccountId) -> Result<Vec<RuntimeCa
 
 pub(super) fn set_key(group: &Group) -> RuntimeCall {
     pallet_sudo::Call::set_key { new: group.account().into() }.into()
-}
-
-/// The call by which root makes `call` for another account. A failure of `call` does not end a batch.
-fn as_account(account: &AccountId, call: RuntimeCall) -> RuntimeCall {
-    pallet_sudo::Call::sudo_as { who: account.clone().into(), call: Box::new(call) }.into()
 }

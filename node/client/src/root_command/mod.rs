@@ -3,19 +3,24 @@
 mod approve;
 mod hand_over;
 mod show;
+mod withdraw;
 mod words;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use nsn_runtime::{AccountId, Balance, ProxyType, RuntimeCall};
+use nsn_runtime::{AccountId, Address, Balance, ProxyType, RuntimeCall};
 use serde_json::{Value, json};
 
 use crate::{
     ClientArgs, Error,
     amount::parse_units,
-    parse_account,
-    root::Root,
+    parse_account, print_remark,
+    root::{
+        Root,
+        proposal::{Details, Proposal},
+        rights::proxies_of,
+    },
     submission::report_inclusion,
     text::exact_units,
     tx::{Chain, Included, Signer},
@@ -27,12 +32,13 @@ const REFEREE_VERSION: u32 = 8;
 /// Subcommands of `nsn-node root`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show who root is, and the calls that wait for approvals.
+    /// Show who root is, the rights that it has granted, and the calls that wait for approvals.
     Show(ClientArgs),
 
     /// Approve a waiting call. The last approval executes it.
     ///
-    /// Read the call first, with `root show`. The command checks it again before it signs.
+    /// Read the call first, with `root show`. The command checks it again before it signs, and
+    /// refuses a call that would stop blocks or finality.
     Approve(approve::Approve),
 
     /// Cancel a waiting call that you have proposed.
@@ -46,10 +52,16 @@ pub enum Command {
     HandOver(hand_over::HandOver),
 
     /// Send UNIT from root's account.
+    ///
+    /// While an equal payment waits for approvals, the command approves that one. Afterwards it proposes a
+    /// further payment, with a new id.
     Send(Payment),
 
     /// Appoint a referee: an account that may change director scores, within limits.
     Referee(Referee),
+
+    /// Withdraw a right that `root show` lists: an authorised runtime, or a proxy.
+    Withdraw(withdraw::Withdraw),
 }
 
 /// The key of a person, and the node.
@@ -102,6 +114,7 @@ impl Command {
             Self::HandOver(command) => command.run().await,
             Self::Send(command) => command.run().await,
             Self::Referee(command) => command.run().await,
+            Self::Withdraw(command) => command.run().await,
         }
     }
 }
@@ -109,7 +122,7 @@ impl Command {
 impl MemberArgs {
     async fn connect(&self) -> Result<(Chain, Signer), Error> {
         let signer = Signer::from_file(&self.key_file)?;
-        let chain = Chain::connect(&self.node.rpc_url).await?;
+        let chain = Chain::connect_to_change(&self.node.rpc_url, Some(&signer)).await?;
         // The calls inside a multisig's call are encoded as the NSN runtime has them.
         chain.require_nsn()?;
         Ok((chain, signer))
@@ -152,7 +165,7 @@ impl Referee {
         }
 
         let root = Root::read(&chain, member.node.json).await?;
-        let (proxies, _) = hand_over::proxies_of(&chain, &root.account).await?;
+        let (proxies, _) = proxies_of(&chain, &root.account).await?;
         let proxy_type = ProxyType::Referee;
         let known =
             proxies.iter().find(|it| it.delegate == *account && it.proxy_type == proxy_type);
@@ -165,8 +178,34 @@ impl Referee {
             (Some(known), true) => {
                 pallet_proxy::Call::remove_proxy { delegate, proxy_type, delay: known.delay }
             }
-            _ => return member.node.print(Value::from_iter(fields), done),
+            _ => {
+                chain.require_current()?;
+                warn_of_proposals(&root, account).await?;
+                return member.node.print(Value::from_iter(fields), done);
+            }
         };
         member.report(root.submit(&signer, RuntimeCall::Proxy(call)).await?, &done, fields)
     }
+}
+
+/// Names the waiting calls that would appoint or dismiss a proxy.
+async fn warn_of_proposals(root: &Root<'_>, proxy: &AccountId) -> Result<(), Error> {
+    let Some(group) = &root.group else { return Ok(()) };
+
+    for proposal in Proposal::list(root.chain, group).await? {
+        let Details { id, call } = proposal.details(root.chain).await?;
+        let is_concerned = call.iter().flat_map(words::steps).any(|step| {
+            matches!(step, RuntimeCall::Proxy(
+                pallet_proxy::Call::add_proxy { delegate: Address::Id(delegate), .. }
+                | pallet_proxy::Call::remove_proxy { delegate: Address::Id(delegate), .. }
+            ) if delegate == proxy)
+        });
+        if is_concerned {
+            let steps = words::describe(root.chain, call.as_ref()).await.join("; ");
+            print_remark(format_args!(
+                "warning: the call {id} waits, and would {steps}; its proposer can end it with `nsn-node root cancel`"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use pallet_validators::Call as Validators;
 
 use crate::{
     catalogue,
-    root::group::Group,
+    root::{group::Group, rights::Authorization},
     text::{escape, exact_units},
     tx::Chain,
 };
@@ -78,6 +78,9 @@ pub(super) fn words(step: &RuntimeCall) -> Option<String> {
         }
         RuntimeCall::System(frame_system::Call::authorize_upgrade { code_hash }) => {
             format!("authorise the runtime with the hash {code_hash:?}")
+        }
+        _ if *step == Authorization::withdrawal() => {
+            "withdraw the authorisation of a runtime".into()
         }
         RuntimeCall::System(_) => {
             let group = Group::recorded_by(step)?;

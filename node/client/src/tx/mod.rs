@@ -2,14 +2,16 @@
 
 mod deposits;
 mod format;
+mod multisig;
 mod newest;
 mod nonce_lock;
 mod outcome;
 mod search;
 mod signing;
+mod snapshot;
 mod submit;
 
-use std::time::Duration;
+use std::{sync::Once, time::Duration};
 
 use codec::{Decode, Encode};
 use jsonrpsee::rpc_params;
@@ -22,9 +24,11 @@ use sp_core::Bytes;
 use sp_runtime::{Weight, generic::Era};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use multisig::Approval;
 pub(crate) use nonce_lock::lock_name;
 pub use outcome::CallError;
 pub use signing::Signer;
+pub use snapshot::Snapshot;
 
 use self::{
     deposits::Deposits,
@@ -60,7 +64,7 @@ pub struct Chain {
     runtime: RuntimeVersion,
     format: Format,
     slot_ms: u64,
-    /// Why no block would take a transaction; `None` if the chain goes on.
+    /// Why the node is not current, so that its state may be old and no block would take a transaction.
     halt: Option<String>,
 }
 
@@ -88,6 +92,20 @@ pub struct Included {
     pub number: BlockNumber,
     /// Whether the block is finalised. If not, finality stands still or is slow.
     pub is_finalized: bool,
+    /// Set if the call has signed that of a multisig, which goes on waiting.
+    pub(crate) approval: Option<Approval>,
+}
+
+impl Included {
+    /// Says so if the block could still be replaced.
+    pub(crate) fn remark_unless_finalized(&self) {
+        if !self.is_finalized {
+            print_remark(format_args!(
+                "block {} has the call, but is not finalised yet: run `nsn-node doctor` on the node if that lasts",
+                self.number
+            ));
+        }
+    }
 }
 
 /// Waits until a node has the newest blocks of its chain, and remarks if it gets no new ones.
@@ -105,19 +123,48 @@ async fn metadata(rpc: &Rpc) -> Result<Metadata, Error> {
     Metadata::decode(&encoded).map_err(|_| CallError::Unreadable("the metadata").into())
 }
 
+/// Warns that the node is not current, once for each command.
 fn remark_halt(halt: Option<&String>) {
+    static WARNING: Once = Once::new();
+
     if let Some(halt) = halt {
-        print_remark(format_args!("{halt}, so newer changes may be missing"));
+        WARNING.call_once(|| print_remark(format_args!("{halt}, so newer changes may be missing")));
     }
 }
 
 impl Chain {
-    /// Connects to the node at a JSON-RPC URL, and waits until it has the newest blocks.
+    /// Connects to the node at a JSON-RPC URL, and waits until it has the newest blocks. It warns if the node is
+    /// not current. A command that changes something uses [`Self::connect_to_change`].
     ///
     /// # Errors
     /// If the node does not answer or does not get the blocks, or its chain has other transactions than this
     /// program makes.
     pub async fn connect(url: &str) -> Result<Self, Error> {
+        let chain = Self::open(url).await?;
+        remark_halt(chain.halt.as_ref());
+        Ok(chain)
+    }
+
+    /// Like [`Self::connect`], but it refuses a node that is not current, whose state could hide what there is to do.
+    ///
+    /// If a transaction of `signer` waits in that node's pool, its command may go on waiting for it. A caller that
+    /// names a signer therefore calls [`Self::require_current`] before it ends without a transaction.
+    ///
+    /// # Errors
+    /// Like [`Self::connect`], or if the node is not current.
+    pub async fn connect_to_change(url: &str, signer: Option<&Signer>) -> Result<Self, Error> {
+        let chain = Self::open(url).await?;
+        let has_pending = match signer.filter(|_| chain.halt.is_some()) {
+            Some(signer) => !chain.pending(signer.account()).await?.is_empty(),
+            None => false,
+        };
+        if !has_pending {
+            chain.require_current()?;
+        }
+        Ok(chain)
+    }
+
+    async fn open(url: &str) -> Result<Self, Error> {
         let rpc = ClientArgs::of(url).rpc()?;
         let name: String = rpc.call("system_chain", rpc_params![]).await?;
         let runtime: RuntimeVersion = rpc.call("state_getRuntimeVersion", rpc_params![]).await?;
@@ -282,17 +329,14 @@ impl Chain {
         decoded.map_err(|_| CallError::Unreadable("the state").into())
     }
 
-    /// Fails if no block would take a transaction: the node has no peer, or the chain stands still. If one of
-    /// `account` waits in the node's pool, its command may go on with it, so that this succeeds.
-    pub(super) async fn check_growth(&self, account: Option<&AccountId>) -> Result<(), Error> {
+    /// Checks that the node is current. Otherwise its state may be old, and no block would take a transaction.
+    ///
+    /// # Errors
+    /// If the node has no peer and gets no blocks, or the chain stands still.
+    pub fn require_current(&self) -> Result<(), Error> {
         let Some(halt) = &self.halt else { return Ok(()) };
-        if let Some(account) = account
-            && !self.pending(account).await?.is_empty()
-        {
-            return Ok(());
-        }
         Err(Error::Argument(format!(
-            "{halt}, so no block would take the call, and nothing was signed: `nsn-node doctor` on the node says why"
+            "{halt}, so its state may be old and no block would take a call; nothing was signed: `nsn-node doctor` on the node says why, and --rpc names another node"
         )))
     }
 
@@ -377,7 +421,6 @@ impl Chain {
 
     /// What an account can spend, and the number of its transactions in the node's pool.
     pub(super) async fn account(&self, account: &AccountId) -> Result<(Balance, usize), Error> {
-        remark_halt(self.halt.as_ref());
         Ok((self.balance(account).await?, self.pending(account).await?.len()))
     }
 

@@ -15,6 +15,9 @@ use crate::{Error, progress::Bar, rpc::Rpc, slots::made_ms};
 /// Number of slots since a new block. The chain may leave some slots empty.
 const NEW: u64 = 10;
 
+/// Number of slots since a block that can have no final successor yet.
+const NEWEST: u64 = 1;
+
 /// Time without a block after which the chain counts as standing still: five slots. A node that has just
 /// started finds its peers within it.
 const STILL: Duration = Duration::from_secs(15);
@@ -67,8 +70,15 @@ enum State {
 impl Blocks {
     fn state(&self) -> State {
         let Health { peers, is_syncing } = self.health;
-        if self.age <= NEW && (peers > 0 || self.is_alone || self.has_grown) {
+        // Peers alone prove nothing, since a cut connection counts until it times out.
+        let is_newest = self.age <= NEWEST && (peers > 0 || self.is_alone || self.has_grown);
+        let has_caught_up = self.age <= NEW && self.has_grown && self.still >= ASK_EVERY;
+        if is_newest || has_caught_up {
             return State::Ready;
+        }
+        // With few validators left, the next block may take longer than `STILL`.
+        if self.age <= NEW && self.still < PATIENCE {
+            return State::Unknown;
         }
         if !is_syncing && self.still >= STILL {
             return match (peers, self.best) {
@@ -85,8 +95,8 @@ impl Blocks {
     }
 }
 
-/// Waits until the node has the newest block. Returns why no block would take a transaction now, if the node
-/// has no peer or the whole chain stands still.
+/// Waits until the node is current: its best block is recent, and the chain grows. Otherwise it returns the
+/// reason: the node has no peer, or the whole chain stands still.
 ///
 /// # Errors
 /// If the node does not answer, or misses blocks that it cannot get.
@@ -124,9 +134,12 @@ pub(super) async fn wait(rpc: &Rpc, slot_ms: u64) -> Result<Option<String>, Erro
             State::Isolated => break Some("the node has no peer".to_owned()),
             State::Still => break Some(format!("the chain stands still at block {best}")),
         }
-        let text = "waiting until the node has fetched the chain's blocks";
-        let bar = bar.get_or_insert_with(|| Bar::new(text, false));
-        bar.wait(&format!("{text}; it has {best}"));
+        // An empty slot is no reason for a remark.
+        if age > NEW || health.peers == 0 {
+            let text = "waiting until the node has fetched the chain's blocks";
+            let bar = bar.get_or_insert_with(|| Bar::new(text, false));
+            bar.wait(&format!("{text}; it has {best}"));
+        }
         sleep(ASK_EVERY).await;
     };
     if let Some(bar) = bar {
@@ -193,7 +206,16 @@ mod tests {
             (Blocks { is_alone: true, ..isolated }, State::Ready),
             (Blocks { has_grown: true, ..isolated }, State::Ready),
             (isolated, State::Unknown),
-            (Blocks { still: seconds(15), ..isolated }, State::Isolated),
+            (Blocks { still: seconds(15), age: 11, ..isolated }, State::Isolated),
+            // A cut that the node has not noticed, or some empty slots.
+            (Blocks { age: 4, ..good }, State::Unknown),
+            // It is fetching blocks; then it has all, and a clock is some seconds off.
+            (Blocks { age: 4, has_grown: true, ..good }, State::Unknown),
+            (Blocks { age: 4, has_grown: true, still: seconds(1), ..good }, State::Ready),
+            // One of seven validators runs, as in a rescue.
+            (Blocks { still: seconds(18), age: 6, ..isolated }, State::Unknown),
+            // The clock of this machine is far behind.
+            (Blocks { still: seconds(30), age: 0, ..isolated }, State::Isolated),
             (Blocks { still: seconds(15), age: 11, ..good }, State::Still),
             (Blocks { still: seconds(15), age: 11, best: 0, ..good }, State::Behind),
             (Blocks { still: seconds(15), age: 11, health: syncing, ..good }, State::Unknown),

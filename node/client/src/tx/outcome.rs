@@ -2,12 +2,18 @@
 
 use nsn_metadata::{Event, Metadata};
 use nsn_runtime::{AccountId, Balance, BlockNumber};
+use pallet_multisig::Timepoint;
 use sp_core::crypto::Ss58Codec as _;
 use sp_io::hashing::twox_128;
 use sp_runtime::{DispatchError, DispatchResult, ModuleError};
 
-use super::TRUST_VARIABLE;
+use super::{
+    TRUST_VARIABLE,
+    multisig::{self, Approval, Fate},
+};
 use crate::text::{units, units_left};
+
+const UNREADABLE: CallError = CallError::Unreadable("the outcome of the call, which is in a block");
 
 /// Why a call had no effect, or why that is unknown.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +41,9 @@ pub enum CallError {
         /// Name of the error, such as `Reputation.KeyAlreadyBound`.
         name: String,
     },
+    /// The transaction has approved the call of a multisig, and its proposer has cancelled that in the same block.
+    #[error("the call was not executed: its proposer has cancelled it just after your approval")]
+    Cancelled,
     /// No block contains the transaction, and none can any more.
     #[error(
         "no block took the transaction while it was valid, and none can any more: run `nsn-node doctor` on the node, and try again"
@@ -119,16 +128,35 @@ pub(super) fn events_key() -> Vec<u8> {
     [twox_128(b"System"), twox_128(b"Events")].concat()
 }
 
-/// Checks by the events of a block that the call of its transaction number `index` succeeded, and each call
-/// that it makes through `sudo.sudo` or a multisig. A rejected runtime counts as a failure, though its call succeeds.
-pub(super) fn check(metadata: &Metadata, events: &[u8], index: usize) -> Result<(), CallError> {
-    let unreadable = || CallError::Unreadable("the outcome of the call, which is in a block");
-    let events = metadata.events(events).map_err(|_| unreadable())?;
+/// Checks by the events of a block that the call of the transaction at `position` succeeded, and each call that it
+/// makes for another origin. Returns its approval, if it has signed the call of a multisig that goes on waiting.
+pub(super) fn check(
+    metadata: &Metadata,
+    events: &[u8],
+    position: Timepoint<BlockNumber>,
+) -> Result<Option<Approval>, CallError> {
+    let events = metadata.events(events).map_err(|_| UNREADABLE)?;
+    check_results(metadata, &events, position.index)?;
 
-    let own = events.iter().filter(|event| event.extrinsic.is_some_and(|at| at as usize == index));
+    match multisig::fate(&events, position).map_err(|_| UNREADABLE)? {
+        None => Ok(None),
+        Some(Fate::Waiting(approval)) => Ok(Some(approval)),
+        Some(Fate::Executed { index }) => check_results(metadata, &events, index).map(|()| None),
+        Some(Fate::Cancelled) => Err(CallError::Cancelled),
+    }
+}
+
+/// Fails if an event of the transaction number `index` reports an error. A rejected runtime counts as one, though
+/// its call succeeds.
+fn check_results(metadata: &Metadata, events: &[Event<'_>], index: u32) -> Result<(), CallError> {
+    let own = || events.iter().filter(|event| event.extrinsic == Some(index));
+    // A handover also cancels the old root's calls, some of which may have ended meanwhile.
+    let is_handover = own().any(|event| (event.pallet, event.name) == ("Sudo", "KeyChanged"));
+    let decisive = own().filter(|event| !(is_handover && event.name == "SudoAsDone"));
+
     let results: Vec<_> =
-        own.filter_map(result).collect::<Result<_, _>>().map_err(|_| unreadable())?;
-    let result = results.into_iter().reduce(Result::and).ok_or_else(unreadable)?;
+        decisive.filter_map(result).collect::<Result<_, _>>().map_err(|_| UNREADABLE)?;
+    let result = results.into_iter().reduce(Result::and).ok_or(UNREADABLE)?;
     result.map_err(|error| CallError::Failed { name: name(metadata, error) })
 }
 
@@ -137,9 +165,12 @@ fn result(event: &Event<'_>) -> Option<Result<DispatchResult, nsn_metadata::Erro
     match (event.pallet, event.name) {
         ("System", "ExtrinsicSuccess") => Some(Ok(Ok(()))),
         ("System", "ExtrinsicFailed") => Some(event.field("dispatch_error").map(Err)),
-        ("System", "RejectedInvalidAuthorizedUpgrade") => Some(event.field("error").map(Err)),
-        ("Sudo", "Sudid") => Some(event.field("sudo_result")),
-        ("Multisig", "MultisigExecuted") => Some(event.field("result")),
+        ("System", "RejectedInvalidAuthorizedUpgrade")
+        | ("Utility", "BatchInterrupted" | "ItemFailed") => Some(event.field("error").map(Err)),
+        ("Sudo", "Sudid" | "SudoAsDone") => Some(event.field("sudo_result")),
+        ("Multisig", "MultisigExecuted")
+        | ("Proxy", "ProxyExecuted")
+        | ("Utility", "DispatchedAs") => Some(event.field("result")),
         _ => None,
     }
 }
@@ -220,6 +251,14 @@ mod tests {
         EventRecord { phase: Phase::ApplyExtrinsic(index), event, topics: vec![Hash::zero()] }
     }
 
+    fn at(index: u32) -> Timepoint<BlockNumber> {
+        Timepoint { height: 9, index }
+    }
+
+    fn success() -> RuntimeEvent {
+        frame_system::Event::ExtrinsicSuccess { dispatch_info: Default::default() }.into()
+    }
+
     fn failed(dispatch_error: DispatchError) -> RuntimeEvent {
         let dispatch_info = Default::default();
         RuntimeEvent::System(frame_system::Event::ExtrinsicFailed { dispatch_error, dispatch_info })
@@ -231,10 +270,6 @@ mod tests {
 
     #[test]
     fn error_of_the_own_transaction_is_named() {
-        let success = || {
-            let dispatch_info = Default::default();
-            RuntimeEvent::System(frame_system::Event::ExtrinsicSuccess { dispatch_info })
-        };
         let bound = pallet_reputation::Error::<Runtime>::KeyAlreadyBound.into();
         let missing = pallet_validators::Error::<Runtime>::NoSessionKeys.into();
         let funds = DispatchError::Token(sp_runtime::TokenError::FundsUnavailable);
@@ -254,8 +289,8 @@ mod tests {
         ];
         let events = events.map(record).as_slice().encode();
         let metadata = own().metadata;
-        let text = |index| check(&metadata, &events, index).map_err(|error| error.to_string());
-        assert_eq!(text(0), Ok(()));
+        let text = |index| check(&metadata, &events, at(index)).map_err(|error| error.to_string());
+        assert_eq!(text(0), Ok(None));
         for (index, name) in [
             (1, "Reputation.KeyAlreadyBound"),
             (2, "Validators.NoSessionKeys; the account registers them"),
@@ -266,7 +301,69 @@ mod tests {
             let error = text(index).unwrap_err();
             assert!(error.contains(name), "{error}");
         }
-        assert!(matches!(check(&metadata, &events, 6), Err(CallError::Unreadable(_))));
+        assert!(matches!(check(&metadata, &events, at(6)), Err(CallError::Unreadable(_))));
+    }
+
+    /// The outcome of the first of some transactions that succeed, each with these further events.
+    fn first_of(transactions: &[&[RuntimeEvent]]) -> Result<Option<Approval>, String> {
+        let records = (0..).zip(transactions).flat_map(|(index, events)| {
+            events.iter().cloned().chain([success()]).map(move |event| record((index, event)))
+        });
+        let events = records.collect::<Vec<_>>().encode();
+        check(&own().metadata, &events, at(0)).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn approval_shares_the_fate_of_its_own_proposal() {
+        use pallet_multisig::Event;
+
+        let (approving, multisig) = (AccountId::from([1; 32]), AccountId::from([2; 32]));
+        let (call_hash, opened) = ([3; 32], Timepoint { height: 5, index: 2 });
+        let executed = |timepoint, result| -> RuntimeEvent {
+            let (approving, multisig) = (approving.clone(), multisig.clone());
+            Event::MultisigExecuted { approving, timepoint, multisig, call_hash, result }.into()
+        };
+        let (member, group) = (approving.clone(), multisig.clone());
+        let new = [Event::NewMultisig { approving: member, multisig: group, call_hash }.into()];
+        let (member, group) = (approving.clone(), multisig.clone());
+        let approval = Event::MultisigApproval {
+            approving: member,
+            timepoint: opened,
+            multisig: group,
+            call_hash,
+        };
+        let approval = [approval.into()];
+        let (member, group) = (approving.clone(), multisig.clone());
+        let cancelled = Event::MultisigCancelled {
+            cancelling: member,
+            timepoint: opened,
+            multisig: group,
+            call_hash,
+        };
+
+        assert_eq!(first_of(&[&new]), Ok(Some(Approval { opened: at(0), is_first: true })));
+        let waiting = Ok(Some(Approval { opened, is_first: false }));
+        assert_eq!(first_of(&[&approval]), waiting);
+        assert_eq!(first_of(&[&approval, &[executed(at(7), Ok(()))]]), waiting);
+        assert_eq!(first_of(&[&[executed(opened, Ok(()))], &new]), Ok(None));
+        assert_eq!(first_of(&[&approval, &[executed(opened, Ok(()))], &new]), Ok(None));
+        let failure = [executed(opened, Err(DispatchError::BadOrigin))];
+        assert!(first_of(&[&approval, &failure]).unwrap_err().contains("BadOrigin"));
+        assert!(first_of(&[&approval, &[cancelled.into()]]).unwrap_err().contains("cancelled"));
+    }
+
+    #[test]
+    fn failed_step_fails_the_call_except_in_a_handover() {
+        let error = DispatchError::BadOrigin;
+        let step: RuntimeEvent = pallet_sudo::Event::SudoAsDone { sudo_result: Err(error) }.into();
+        let interrupted = pallet_utility::Event::BatchInterrupted { index: 1, error }.into();
+        let proxied = pallet_proxy::Event::ProxyExecuted { result: Err(error) }.into();
+        for event in [step.clone(), interrupted, proxied] {
+            assert!(first_of(&[&[event]]).unwrap_err().contains("BadOrigin"));
+        }
+
+        let handover = pallet_sudo::Event::KeyChanged { old: None, new: [1; 32].into() }.into();
+        assert_eq!(first_of(&[&[step, handover]]), Ok(None));
     }
 
     #[test]
@@ -304,10 +401,10 @@ mod tests {
             events.extend(record);
         }
 
-        assert!(matches!(check(&format.metadata, &events, 0), Err(CallError::Failed { .. })));
+        assert!(matches!(check(&format.metadata, &events, at(0)), Err(CallError::Failed { .. })));
         for len in 0..events.len() {
             assert!(matches!(
-                check(&format.metadata, &events[..len], 0),
+                check(&format.metadata, &events[..len], at(0)),
                 Err(CallError::Unreadable(_))
             ));
         }

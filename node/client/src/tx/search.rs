@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use jsonrpsee::{core::ClientError, rpc_params, types::ErrorObjectOwned};
 use nsn_runtime::{BlockNumber, Hash};
+use pallet_multisig::Timepoint;
 use serde::Deserialize;
 use sp_core::Bytes;
 use sp_runtime::generic::Era;
@@ -251,8 +252,9 @@ impl Chain {
         let events: Option<Bytes> = self.rpc.call("state_getStorage", params).await?;
         let events = events.map(|events| events.0).unwrap_or_default();
         // A signature is valid under one runtime only, so its metadata describes the events.
-        outcome::check(&self.format.metadata, &events, index)?;
-        Ok(Some(Outcome::Included(Included { block: hash, number, is_finalized })))
+        let position = Timepoint { height: number, index: index.try_into().unwrap_or(u32::MAX) };
+        let approval = outcome::check(&self.format.metadata, &events, position)?;
+        Ok(Some(Outcome::Included(Included { block: hash, number, is_finalized, approval })))
     }
 }
 

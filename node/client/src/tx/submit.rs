@@ -4,11 +4,16 @@
 //! transactions with one nonce, the chain executes one at most. So a call keeps its nonce, until the command has
 //! verified its key's signature on a transaction with that nonce that it has not made itself.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, Instant},
+};
 
-use jsonrpsee::rpc_params;
-use nsn_runtime::{AccountId, Balance, BlockNumber, Header, Nonce, RuntimeCall};
-use sp_core::crypto::Ss58Codec as _;
+use frame_support::dispatch::GetDispatchInfo as _;
+use frame_system::limits::BlockLength;
+use jsonrpsee::{core::ClientError, rpc_params};
+use nsn_runtime::{AccountId, Balance, BlockNumber, Hash, Header, Nonce, Runtime, RuntimeCall};
+use sp_core::{Bytes, crypto::Ss58Codec as _};
 use tokio::time::sleep;
 
 use super::{
@@ -18,7 +23,7 @@ use super::{
     nonce_lock::NonceGuard,
     search::{Outcome, Rival, Search},
 };
-use crate::{Error, print_remark};
+use crate::{Error, print_remark, text::size};
 
 /// Maximum number of nonces for one call. A dishonest node could otherwise play the commands of two machines
 /// against each other for ever.
@@ -35,6 +40,9 @@ const TURN_LIMIT: Duration = Duration::from_mins(5);
 
 /// Time after which a command says that it waits for a nonce.
 const TURN_NOTICE: Duration = Duration::from_secs(15);
+
+/// JSON-RPC error codes with which the SDK's pool refuses a transaction that it has read.
+const POOL_REFUSALS: RangeInclusive<i32> = 1010..=1020;
 
 /// A call to execute.
 struct Order<'a> {
@@ -90,6 +98,33 @@ impl Chain {
         self.follow(search).await?.included()
     }
 
+    /// Checks that the node and the chain take a transaction without a signature as long as that of `decoy`.
+    /// The chain must refuse `decoy` itself. The real call would not do: a pool bans what it has refused.
+    ///
+    /// # Errors
+    /// If the transaction is too long for a block, or does not reach the node's pool.
+    pub async fn check_length(&self, decoy: &RuntimeCall) -> Result<(), Error> {
+        let bytes = Transaction::bare(self.encode(decoy).await?).bytes;
+        let len = size(bytes.len() as u64);
+        let limits: BlockLength = <Runtime as frame_system::Config>::BlockLength::get();
+        let limit = u64::from(*limits.max.get(decoy.get_dispatch_info().class));
+        if bytes.len() as u64 > limit {
+            let limit = size(limit);
+            return Err(Error::Argument(format!(
+                "the call has {len}, and a block takes at most {limit}; nothing was signed"
+            )));
+        }
+
+        match self.rpc.request::<Hash>("author_submitExtrinsic", rpc_params![Bytes(bytes)]).await {
+            Err(ClientError::Call(refusal)) if POOL_REFUSALS.contains(&refusal.code()) => Ok(()),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::Argument(format!(
+                "the node at {} takes no call of {len}, so nothing was signed: an HTTPS address passes on only small calls, and a node's own port those within its --rpc-max-request-size. Run the command on the node's host, or through a tunnel",
+                self.rpc.url()
+            ))),
+        }
+    }
+
     async fn execute(&self, order: &Order<'_>) -> Result<Included, Error> {
         let began = self.rpc.best_header().await?.number;
         let mut least = 0;
@@ -103,7 +138,7 @@ impl Chain {
                 return self.follow(earlier).await?.included();
             }
 
-            self.check_growth(None).await?;
+            self.require_current()?;
             let account = order.signer.account();
             let fee = self.fee(account, &order.call, guard.nonce).await?;
             self.check_balance(account, order.amount, fee).await?;

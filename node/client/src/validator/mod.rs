@@ -1,5 +1,6 @@
 //! `nsn-node validator`: session keys, and the list of validators.
 
+pub(crate) mod guard;
 pub(crate) mod holdings;
 pub(crate) mod seats;
 pub(crate) mod stalled;
@@ -159,7 +160,7 @@ async fn change(
     account: &AccountId,
     effect: &str,
 ) -> Result<(), Error> {
-    if let Some(risk) = seats::risk_of(&session.chain, &call).await {
+    if let Some(risk) = guard::warning(&session.chain, &guard::Change::of([&call])).await {
         session.remark(&format!("warning: {risk}"));
     }
     as_root(session, call.into(), format!("{account} {effect}"), vec![("account", json!(account))])
@@ -187,7 +188,7 @@ async fn set_keys(SetKeys { force, owner }: &SetKeys) -> Result<(), Error> {
     let (session, account) = owner.connect().await?;
     // Before the node creates keys, which nothing deletes.
     if session.signer.is_some() {
-        session.chain.check_growth(None).await?;
+        session.chain.require_current()?;
     }
     session.submit(new_keys(&session.chain, account, *force).await?).await
 }

@@ -1,12 +1,12 @@
 //! The seats of the validators, and whether finality survives a change of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nsn_overview::{Overview, State};
-use nsn_runtime::{AccountId, Runtime, SessionKeys};
+use nsn_runtime::{AccountId, BlockNumber, Runtime, SessionKeys};
 use pallet_validators::{Approved, Conduct, ConductOf, Listed, Suspended, Suspension};
 
-use crate::{Error, api::is_authoring, overview::read_overview, tx::Chain};
+use crate::{Error, api::is_authoring, tx::Chain};
 
 /// Version of the first runtime in which root can approve a validator.
 const APPROVAL_VERSION: u32 = 7;
@@ -20,6 +20,8 @@ pub(crate) struct Seats {
     pub(crate) serving: BTreeSet<AccountId>,
     /// The active ones that make blocks, and other accounts with a node that is up.
     pub(crate) working: BTreeSet<AccountId>,
+    /// The active ones, each with its last block, or that in which it became active.
+    pub(super) authored: BTreeMap<AccountId, BlockNumber>,
     /// Those that are known not to vote.
     silent: BTreeSet<AccountId>,
     /// Those of the next session, and the active ones that make no blocks.
@@ -43,9 +45,11 @@ impl Seats {
         let up = overview.nodes.iter().filter(|node| node.state == State::Up);
         let mut working: BTreeSet<AccountId> =
             up.filter_map(|node| node.account.parse().ok()).collect();
+        let mut authored = BTreeMap::new();
         for account in &active {
             let conduct: Option<Conduct> =
                 chain.read(&ConductOf::<Runtime>::hashed_key_for(account)).await?;
+            authored.extend(conduct.map(|it| (account.clone(), it.authored)));
             if conduct.is_none_or(|it| is_authoring(it.authored, best, active.len())) {
                 working.insert(account.clone());
             } else {
@@ -58,7 +62,8 @@ impl Seats {
         let absent = active.iter().filter(|account| !working.contains(account)).cloned().collect();
         let queued: BTreeSet<_> = queued.into_iter().map(|(account, _)| account).collect();
         let serving = active.into_iter().chain(queued.iter().cloned()).collect();
-        Ok(Self { listed: listed(chain).await?, serving, working, silent, queued, absent })
+        let listed = listed(chain).await?;
+        Ok(Self { listed, serving, working, authored, silent, queued, absent })
     }
 
     /// Why the validators of the next session cannot finalise. It goes by blocks, since those validators
@@ -69,41 +74,24 @@ impl Seats {
 
     /// Why finality would stop with `account` as a further validator; `None` if it would not.
     pub(crate) fn risk_of_adding(&self, account: &AccountId) -> Option<String> {
-        self.risk(self.listed.iter().chain([account]).collect())
+        let future: BTreeSet<_> = self.listed.iter().chain([account]).collect();
+        lack_of_votes(future.iter().filter(|it| self.is_voting(it)).count(), future.len())
     }
 
-    /// Why finality would stop without `account`; `None` if it would not.
-    pub(crate) fn risk_of_removing(&self, account: &AccountId) -> Option<String> {
-        self.risk(self.listed.iter().filter(|other| *other != account).collect())
-    }
-
-    fn risk(&self, validators: BTreeSet<&AccountId>) -> Option<String> {
-        let voting = self.working.difference(&self.silent).filter(|it| validators.contains(it));
-        lack_of_votes(voting.count(), validators.len())
+    /// Whether an account is known to work, and not known to give no votes.
+    pub(super) fn is_voting(&self, account: &AccountId) -> bool {
+        self.working.contains(account) && !self.silent.contains(account)
     }
 }
 
-fn lack_of_votes(working: usize, total: usize) -> Option<String> {
+/// Why `working` of `total` validators cannot finalise; `None` if they can.
+pub(super) fn lack_of_votes(working: usize, total: usize) -> Option<String> {
     match total {
         0 => Some("no validator would remain".into()),
         _ if 3 * working > 2 * total => None,
         _ => Some(format!(
             "finality needs more than two thirds of the validators, and only {working} of the future {total} are known to work"
         )),
-    }
-}
-
-/// Why a call of root may stop finality; `None` if it does not, or the node does not say.
-pub(crate) async fn risk_of(
-    chain: &Chain,
-    call: &pallet_validators::Call<Runtime>,
-) -> Option<String> {
-    let overview = read_overview(chain.rpc()).await.unwrap_or_default();
-    let seats = Seats::read(chain, &overview).await.ok()?;
-    match call {
-        pallet_validators::Call::add { account } => seats.risk_of_adding(account),
-        pallet_validators::Call::remove { account } => seats.risk_of_removing(account),
-        _ => None,
     }
 }
 
@@ -142,17 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn dead_validator_leaves_before_a_living_one() {
-        assert_eq!(seats(4, 4).risk_of_removing(&account(0)), None);
-        assert_eq!(seats(4, 3).risk_of_removing(&account(3)), None);
-        assert!(seats(4, 3).risk_of_removing(&account(0)).unwrap().contains("2 of the future 3"));
-        assert!(seats(1, 1).risk_of_removing(&account(0)).is_some());
-    }
-
-    #[test]
     fn validator_that_only_makes_blocks_does_not_count() {
-        let seats = Seats { silent: [account(1)].into(), ..seats(4, 4) };
-        assert!(seats.risk_of_removing(&account(0)).unwrap().contains("2 of the future 3"));
+        let seats = Seats { silent: [account(1)].into(), ..seats(3, 3) };
+        assert!(seats.risk_of_adding(&account(3)).unwrap().contains("2 of the future 4"));
     }
 
     #[test]

@@ -156,8 +156,8 @@ fn require_storage_nodes(terms: &Terms) -> Result<(), Error> {
 impl Registrar {
     /// Reads the key file and connects to the chain, for contents that a super-node has.
     pub(crate) async fn with_defaults(file: &Path, node: &ClientArgs) -> Result<Self, Error> {
-        let (signer, chain) = (Signer::from_file(file)?, Chain::connect(&node.rpc_url).await?);
-        chain.check_growth(Some(signer.account())).await?;
+        let signer = Signer::from_file(file)?;
+        let chain = Chain::connect_to_change(&node.rpc_url, Some(&signer)).await?;
         Ok(Self { chain, signer, copies: DEFAULT_COPIES, weeks: DEFAULT_WEEKS, is_upload: false })
     }
 
@@ -210,6 +210,8 @@ impl Registrar {
                     bar.print_line(&format!("renewing it until {day}: {} UNIT", units(rent)));
                     bar.wait("waiting until the renewal is final");
                     self.chain.submit_shared(&self.signer, call, rent).await?;
+                } else {
+                    self.chain.require_current()?;
                 }
             }
         }

@@ -141,6 +141,7 @@ impl<'a> Job<'a> {
             _ => return Ok(false),
         };
 
+        chain.require_current()?;
         let manifest = node.manifest(content_id).await.map_err(Stop::Delayed)?;
         let linked_revision =
             manifest.media_type().rsplit('.').next().and_then(|it| it.parse().ok());

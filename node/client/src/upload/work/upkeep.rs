@@ -118,6 +118,9 @@ impl Worker<'_> {
             BulkRenewal::plan(&chain, &self.account.id, MIN_PAID_WEEKS.min(weeks), weeks).await?;
 
         let mut batches: VecDeque<_> = renewal.batches().collect();
+        if batches.is_empty() {
+            chain.require_current()?;
+        }
         while let Some(numbers) = batches.pop_front() {
             let turn = self.account.take_turn().await?;
             let Registrar { chain, signer, .. } = &turn.registrar;
