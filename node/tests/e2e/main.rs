@@ -43,6 +43,7 @@ mod relay_commands;
 mod relay_rpc;
 mod released;
 mod reputation;
+mod root;
 mod rounds;
 mod secret_links;
 mod sick_chain;

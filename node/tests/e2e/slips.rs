@@ -302,6 +302,10 @@ async fn chain_is_rescued_without_its_broken_runtime() {
         node.wait_height(bad + 3).await;
         node.wait_finalized(3).await;
         assert_ne!(node.block_hash(bad).await, info["best_hash"]);
+        let show = async || outcome(node.run(&["root", "show", "--json"]).await).unwrap();
+        let hash = show().await["authorized_runtime"]["hash"].as_str().unwrap().to_owned();
+        accepted(&node, dir, &format!("root withdraw {hash} --key-file {Alice}.key")).await;
+        assert!(show().await["authorized_runtime"].is_null());
         stop_all([node]);
     };
     offline(setup, &["revert", "1"]).await;

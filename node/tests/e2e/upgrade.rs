@@ -1,5 +1,6 @@
 //! Replaces the runtime of a running network by that of the program under test.
 
+mod migration;
 mod system_version;
 
 use std::{fs, path::Path};

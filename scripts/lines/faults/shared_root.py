@@ -84,6 +84,8 @@ def upgrade(members: Members) -> None:
     command = f"ssh {one} nsn-node chain upgrade next.wasm --key-file {club.laptop.host.folder}"
     call = members.propose(f"{command}/a.key", "authorise the runtime")
     members.refuses(f"root approve {call} --key-file d.key", "chain upgrade FILE")
+    (club.laptop.host.folder / "next.wasm").write_bytes(code.replace(old, new))
+    members.refuses("chain upgrade next.wasm --key-file d.key", "takes no call of")
     club.run(f"{command}/d.key")
     require(one.rpc("state_getRuntimeVersion")["specVersion"] == version + 1, "the runtime is the old one")
 
@@ -111,7 +113,8 @@ def run(lab: Lab) -> list[Result]:
     club.wait("the removal", lambda: "is removed" in club.run(remove))
 
     call = members.propose("nsn-node validator add $three --key-file a.key --rpc $rpc", "add the validator")
-    members.refuses(f"root approve {call} --key-file b.key", "NoSessionKeys")
+    members.refuses(f"root approve {call} --key-file b.key", "known to work")
+    members.refuses(f"root approve {call} --force --key-file b.key", "NoSessionKeys")
 
     bar = "nsn-node channel bar $three --key-file a.key --rpc $rpc"
     call = members.propose(bar, "bar the channel")
@@ -121,6 +124,7 @@ def run(lab: Lab) -> list[Result]:
 
     members.waits(bar)
     before = members.show()
+    call = before["calls"][0]["id"]
     printed = follow(replacement[:-1], members.type_in)
     require(f"{call} lapses: bar the channel" in printed, printed)
     follow(replacement[-1:] + check, members.type_in)

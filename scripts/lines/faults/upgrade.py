@@ -77,7 +77,7 @@ def run(lab: Lab) -> list[Result]:
     """Replaces the program on each of the four servers, and then the runtime."""
     old = released_program(RELEASES[-1])
     club = Club(lab)
-    build, export, rehearse, submit = runtime_commands()
+    build, submit = runtime_commands()
     run_script(club.spares[0], build)
 
     link_program(club.laptop.programs, old)
@@ -95,10 +95,6 @@ def run(lab: Lab) -> list[Result]:
     for machine in club.members:
         replace_program(club, machine, old)
 
-    stop(club, one)
-    one.run(export.replace("chain.json", "nsn/chain.json").replace("DIR", "nsn/data"))
-    start(club, one)
-    run_script(one, rehearse)
     # The last release has today's runtime until that first changes.
     if one.rpc("state_getRuntimeVersion")["specVersion"] < spec_version():
         one.run(submit.replace("root.key", f"{club.laptop.host.folder}/root.key"))
