@@ -163,8 +163,8 @@ fn judge(
 
     let mut future = change.applied_to(listed);
     for other in possible {
-        future.retain(|it| !other.removed.contains(it) || condition(it) == Condition::Failed);
-        future.extend(other.added.iter().filter(is(Condition::Failed)));
+        future.retain(|it| !other.removed.contains(it) || condition(it) != Condition::Working);
+        future.extend(other.added.iter().filter(|it| condition(it) != Condition::Working));
     }
     let working = future.iter().copied().filter(is(Condition::Working)).count();
     let Some(reason) = lack_of_votes(working, future.len()) else { return Verdict::Safe };
@@ -233,6 +233,8 @@ mod tests {
         // The other call may never be executed, so its removal of the failed validator does not help.
         let other = [change(&[], &[1, 4])];
         assert!(is_harmful(&verdict(5, &conditions, &one, &other), "2 of the future 3"));
+        let just_failed = [Working, Working, Working, Working, Unknown];
+        assert_eq!(verdict(5, &just_failed, &one, &other), Verdict::Open);
     }
 
     #[test]
