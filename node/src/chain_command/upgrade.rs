@@ -139,7 +139,7 @@ impl Upgrade {
 
         let took = runtime_file::run_block(code, snapshot).map_err(|reason| {
             Error::Argument(format!(
-                "{} fails in its first block on the chain's state, which would stop the chain, so nothing was signed: {reason}. Repair its migrations; --force goes on anyway",
+                "{} fails on the chain's state, which would stop the chain, so nothing was signed: {reason}. Repair the runtime or its migrations; --force goes on anyway",
                 self.file.display()
             ))
         })?;

@@ -121,7 +121,8 @@ async fn payment_is_made_once_for_each_id() {
 
     let first = run(Alice, &send).await.expect(WAITING, "a new proposal").id();
     assert_eq!(run(Alice, &send).await.expect(WAITING, "still waits").id(), first);
-    run(Bob, &["root", "approve", &first]).await.expect(0, "send 500 UNIT");
+    run(Bob, &["root", "approve", &first[1..]]).await.expect(1, "that is no id");
+    run(Bob, &["root", "approve", &format!("0x{first}")]).await.expect(0, "send 500 UNIT");
 
     let second = run(Alice, &send).await.expect(WAITING, "a new proposal").id();
     assert_ne!(second, first);

@@ -312,11 +312,24 @@ async fn chain_is_rescued_without_its_broken_runtime() {
     check_growth(setup).await;
 
     let mut rescued: Value = serde_json::from_slice(&fs::read(&spec).unwrap()).unwrap();
+    let outdated = dir.join("outdated.json").display().to_string();
+    fs::copy(&spec, &outdated).unwrap();
     rescued["badBlocks"] = json!([info["best_hash"]]);
+    rescued["forkId"] = json!("rescue-1");
+    rescued["protocolId"] = json!("rescue-1");
     fs::write(&spec, rescued.to_string()).unwrap();
     offline(setup, &["purge-chain", "-y"]).await;
     offline(setup, &["import-blocks", "--binary", &blocks]).await;
     check_growth(setup).await;
+
+    let node = Node::start(setup);
+    let bootnodes = node.chain_addrs().await;
+    let [new, old] = [(&spec, "new"), (&outdated, "old")].map(|(spec, name)| {
+        let setup = Setup::of_chain(spec, &dir.join(name), &["--no-overlay"]);
+        Node::start(&setup.with_each("--bootnodes", &bootnodes))
+    });
+    new.wait_height(node.height().await + 5).await;
+    assert_eq!(old.query("system_health").await["peers"], 0, "the old file still connects");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -78,14 +78,15 @@ def upgrade(members: Members) -> None:
     code = bytes.fromhex(chain["genesis"]["raw"]["top"]["0x" + b":code".hex()][2:])
 
     # The version's section has the name of the implementation, the authoring version 1, and this number.
+    # The code keeps the old one, so the file needs --force, and no signature is valid afterwards.
     old, new = (b"nsn-node\1\0\0\0" + it.to_bytes(4, "little") for it in (version, version + 1))
     (one.host.folder / "next.wasm").write_bytes(code.replace(old, new))
 
-    command = f"ssh {one} nsn-node chain upgrade next.wasm --key-file {club.laptop.host.folder}"
+    command = f"ssh {one} nsn-node chain upgrade next.wasm --force --key-file {club.laptop.host.folder}"
     call = members.propose(f"{command}/a.key", "authorise the runtime")
     members.refuses(f"root approve {call} --key-file d.key", "chain upgrade FILE")
     (club.laptop.host.folder / "next.wasm").write_bytes(code.replace(old, new))
-    members.refuses("chain upgrade next.wasm --key-file d.key", "takes no call of")
+    members.refuses("chain upgrade next.wasm --force --key-file d.key", "takes no call of")
     club.run(f"{command}/d.key")
     require(one.rpc("state_getRuntimeVersion")["specVersion"] == version + 1, "the runtime is the old one")
 

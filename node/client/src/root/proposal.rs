@@ -10,7 +10,7 @@ use super::group::Group;
 use crate::{Error, tx::Chain};
 
 /// Bytes of the hash by which people name a proposal. A proposer cannot find two calls with one id.
-const ID_BYTES: usize = 20;
+pub(crate) const ID_BYTES: usize = 20;
 
 /// The weight limit in a proposer's transaction, where it has no effect. 0.4.0 and wallets state the call's weight
 /// there, so this value marks the proposals that no id of 0.4.0 may name.

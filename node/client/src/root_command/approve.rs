@@ -1,6 +1,7 @@
 //! `nsn-node root approve` and `root cancel`.
 
 use clap::Args;
+use nsn_base::input::parse_hex_array;
 use nsn_runtime::RuntimeCall;
 use serde_json::json;
 
@@ -10,7 +11,7 @@ use crate::{
     root::{
         Root,
         group::Group,
-        proposal::{Details, Proposal},
+        proposal::{Details, ID_BYTES, Proposal},
     },
     tx::Chain,
     validator::{
@@ -62,7 +63,12 @@ impl Choice {
         let ended = || {
             unknown("`nsn-node root show` lists them. An executed or cancelled call keeps no id")
         };
-        let id = self.id.trim().to_ascii_lowercase();
+        let malformed = |_| {
+            unknown(
+                "that is no id, which has 40 hexadecimal digits; copy it from `nsn-node root show`",
+            )
+        };
+        let id = hex::encode(parse_hex_array::<ID_BYTES>(&self.id).map_err(malformed)?);
         let group = root.group.clone().ok_or_else(ended)?;
 
         let mut older = Proposal::list(root.chain, &group).await?;
@@ -164,11 +170,14 @@ async fn check_finality(
     let others = match ids.is_empty() {
         true => String::new(),
         false => {
-            format!(" That counts the older calls that wait, {}, as executed.", ids.join(" and "))
+            format!(
+                " Older calls that wait count too, as far as they would do harm: {}.",
+                ids.join(" and ")
+            )
         }
     };
     Err(Error::Argument(format!(
-        "nothing was signed: {risk}.{others} First start or remove the validators that have failed; --force signs it anyway"
+        "nothing was signed: {risk}.{others} First start or remove the validators that have failed, and bind the node of a new one; --force signs it anyway"
     )))
 }
 

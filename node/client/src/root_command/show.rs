@@ -12,7 +12,7 @@ use crate::{
         proposal::{Details, Proposal},
         rights::{Authorization, Grant, Grants},
     },
-    text::units_left,
+    text::{count, units_left},
     tx::Chain,
 };
 
@@ -100,7 +100,13 @@ fn describe_proxy(root: &Root<'_>, Grant { account, proxy }: &Grant) -> String {
             "may make some calls of root's account".to_owned()
         }
     };
-    format!("{} {right} (a proxy of the type {:?})", proxy.delegate, proxy.proxy_type)
+    let delay = match proxy.delay {
+        0 => String::new(),
+        blocks => {
+            format!(", which has to announce a call {} before", count(blocks.into(), "block"))
+        }
+    };
+    format!("{} {right} (a proxy of the type {:?}{delay})", proxy.delegate, proxy.proxy_type)
 }
 
 fn describe_runtime(Authorization { hash, checks_version }: &Authorization) -> String {

@@ -6,7 +6,7 @@ use pallet_validators::Call as Validators;
 
 use crate::{
     catalogue,
-    root::{group::Group, rights::Authorization},
+    root::{group::Group, proposal::unique_id, rights::Authorization},
     text::{escape, exact_units},
     tx::Chain,
 };
@@ -105,8 +105,13 @@ pub(super) fn words(step: &RuntimeCall) -> Option<String> {
             proxy_type,
             ..
         }) => format!("end the proxy {account} ({proxy_type:?})"),
-        RuntimeCall::Multisig(pallet_multisig::Call::cancel_as_multi { call_hash, .. }) => {
-            format!("cancel the call {}", hex::encode(call_hash))
+        RuntimeCall::Multisig(pallet_multisig::Call::cancel_as_multi {
+            call_hash,
+            timepoint,
+            ..
+        }) => {
+            let id = unique_id(*call_hash, *timepoint);
+            format!("cancel the call {} (id {id})", hex::encode(call_hash))
         }
         RuntimeCall::Sudo(pallet_sudo::Call::set_key { new: Address::Id(account) }) => {
             format!("make {account} root")

@@ -66,7 +66,7 @@ pub enum CallError {
     NoTurn,
     /// No block contains the transaction yet.
     #[error(
-        "the chain stands still, and the call may still take effect when it goes on{}: run `nsn-node doctor` on the node, and look before you try again",
+        "the chain stands still or the node is cut off, and the call may still take effect later{}: run `nsn-node doctor` on the node, and look before you try again",
         deadline(*.last)
     )]
     Open {
@@ -194,6 +194,9 @@ fn cure(name: &str) -> &'static str {
         }
         "Multisig.NoTimepoint" | "Multisig.UnexpectedTimepoint" | "Multisig.WrongTimepoint" => {
             "; another member has signed or cancelled the call meanwhile: see `nsn-node root show`"
+        }
+        "Proxy.NotFound" => {
+            "; a proxy that the call names has ended meanwhile: repeat the command that has made the call"
         }
         "Session.InvalidProof" => "; the session keys were made for another account",
         "Catalogue.NoRoom" => {

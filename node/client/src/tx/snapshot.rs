@@ -1,13 +1,19 @@
-//! Fetches the whole state of a chain over JSON-RPC.
+//! A copy of a chain's whole state, fetched over JSON-RPC, on which a new runtime is tried.
 
 use std::collections::BTreeMap;
 
+use codec::Encode as _;
 use jsonrpsee::rpc_params;
-use nsn_runtime::{BlockNumber, Hash, Header};
+use nsn_metadata::Metadata;
+use nsn_runtime::{AccountId, Balance, BlockNumber, Hash, Header, Runtime, UNIT};
 use serde::Deserialize;
-use sp_core::{Bytes, storage::well_known_keys::CODE};
+use sp_core::{Bytes, Pair as _, sr25519, storage::well_known_keys::CODE};
+use sp_runtime::generic::Era;
 
-use super::Chain;
+use super::{
+    AccountInfo, CallError, Chain, Signer,
+    format::{Format, Terms},
+};
 use crate::{
     Error,
     progress::Bar,
@@ -16,10 +22,15 @@ use crate::{
     text::{count, size},
 };
 
+/// What the account of [`Snapshot::add_signer`] has for its fee.
+const TRIAL_BALANCE: Balance = 1_000 * UNIT;
+
 const FETCHING: &str = "fetching the chain's state";
 
 /// The state after a block, and what the next block needs. It is held in memory.
 pub struct Snapshot {
+    /// Hash of block 0.
+    pub genesis: Hash,
     /// Header of the block.
     pub header: Header,
     /// Slot of the block.
@@ -36,6 +47,42 @@ pub struct Snapshot {
 #[derive(Deserialize)]
 struct ChangeSet {
     changes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl Snapshot {
+    /// Adds an account with money to the copy, and signs with it the call that authorises a runtime, as the commands
+    /// would for a runtime with this encoded metadata and these versions. Returns the account and the transaction.
+    ///
+    /// # Errors
+    /// If this program cannot sign for that runtime.
+    pub fn add_signer(
+        &mut self,
+        metadata: &[u8],
+        spec_version: u32,
+        transaction_version: u32,
+    ) -> Result<(AccountId, Vec<u8>), CallError> {
+        let signer = Signer::new(sr25519::Pair::from_seed(&rand::random()));
+        let mut info = AccountInfo { providers: 1, ..AccountInfo::default() };
+        info.data.free = TRIAL_BALANCE;
+        let key = frame_system::Account::<Runtime>::hashed_key_for(signer.account());
+        self.entries.insert(key, info.encode());
+
+        let metadata =
+            Metadata::decode(metadata).map_err(|_| CallError::Unreadable("the metadata"))?;
+        let format = Format { metadata, is_trusted: true };
+        let genesis = self.genesis;
+        let terms = Terms {
+            genesis,
+            spec_version,
+            transaction_version,
+            nonce: 0,
+            era: Era::Immortal,
+            era_block: genesis,
+        };
+        let call = frame_system::Call::authorize_upgrade { code_hash: Hash::zero() };
+        let call = format.call(&pallet_sudo::Call::sudo { call: Box::new(call.into()) }.into())?;
+        Ok((signer.account().clone(), format.sign(&signer, &call, &terms)?.bytes))
+    }
 }
 
 impl Chain {
@@ -76,7 +123,7 @@ impl Chain {
 
         let slot_ms = self.slot_ms;
         let slot = made_ms(&header, slot_ms).unwrap_or_default() / slot_ms;
-        Ok(Snapshot { header, slot, slot_ms, finalized, entries })
+        Ok(Snapshot { genesis: self.genesis, header, slot, slot_ms, finalized, entries })
     }
 
     async fn keys_after(&self, last: Option<&Bytes>, at: Hash) -> Result<Vec<Bytes>, Error> {
