@@ -2,22 +2,24 @@
 //!
 //! The files name contents, and accounts, which stand for all contents that they have registered on the chain
 //! ([`publishers`]). Requests name shards, not contents, so the node reads the manifest of each such content, from its
-//! stores or once from another node. [`rules`] says which orders apply to a blob; they are one source of its verdict.
+//! stores or once from another node, and [keeps a copy](saved). [`rules`] says which orders apply to a blob; they are one source of its verdict.
 
 mod file;
 mod publishers;
 mod rules;
 mod runner;
+mod saved;
 mod takedowns;
 
 pub use file::DenyError;
-pub(crate) use file::ListFile;
 pub(crate) use rules::Orders;
-pub(crate) use runner::{DenyRunner, open_files};
+pub(crate) use runner::DenyRunner;
+pub(crate) use saved::LocalManifests;
 
 use crate::{catalogue::Catalogue, content::ContentId, uploaded::UploadedFilms};
 use chrono::Local;
-use file::{Account, Entry};
+use file::{Account, Entry, ListFile};
+use nsn_base::Problems;
 use rules::Rules;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -26,7 +28,10 @@ use std::{
     path::PathBuf,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::{
+    sync::{Mutex, watch},
+    task::spawn_blocking,
+};
 
 /// The denied blobs. Clones share them.
 #[derive(Clone)]
@@ -35,6 +40,9 @@ pub(crate) struct DenyList(Arc<Shared>);
 struct Shared {
     /// The file to which entries are added.
     file: Option<PathBuf>,
+    /// The files that are read; none before the service starts.
+    files: Mutex<Vec<ListFile>>,
+    problems: Problems,
     /// Knows the accounts and the takedowns; `None` without a chain.
     catalogue: Option<Arc<dyn Catalogue>>,
     rules: RwLock<Rules>,
@@ -53,6 +61,8 @@ pub struct DenyStatus {
     pub accounts: usize,
     /// Contents that these accounts have registered, as far as they were found.
     pub registered: usize,
+    /// Contents in the deny list whose manifests this node has not found. Their shards are not refused yet.
+    pub unknown_shards: usize,
 }
 
 impl DenyList {
@@ -60,9 +70,11 @@ impl DenyList {
         file: Option<PathBuf>,
         catalogue: Option<Arc<dyn Catalogue>>,
         uploads: watch::Receiver<UploadedFilms>,
+        problems: Problems,
     ) -> Self {
         let changed = watch::Sender::new(());
-        Self(Arc::new(Shared { file, catalogue, rules: RwLock::default(), uploads, changed }))
+        let (files, rules) = Default::default();
+        Self(Arc::new(Shared { file, files, problems, catalogue, rules, uploads, changed }))
     }
 
     pub(crate) fn rules(&self) -> RwLockReadGuard<'_, Rules> {
@@ -106,12 +118,22 @@ impl DenyList {
 
     /// Adds an entry to the file, with the reason as a comment, and to the list. Returns the path of
     /// the file.
-    pub(crate) async fn add(&self, entry: &str, reason: &str) -> Result<PathBuf, DenyError> {
+    pub(crate) async fn add(
+        &self,
+        entry: &str,
+        reason: &str,
+        local: LocalManifests<'_>,
+    ) -> Result<PathBuf, DenyError> {
         let parsed = Entry::parse(entry, |address| self.account(address))?;
         // An id may be wrapped, and the file has one entry a line.
         let entry: String = entry.split_whitespace().collect();
         let account = self.account(&entry);
         let path = self.0.file.clone().ok_or(DenyError::NoFile)?;
+        // First, since a storage node deletes a denied content at once.
+        let manifest = match parsed {
+            Entry::Content(id) => self.save_local(id, local).await,
+            Entry::Account(_) => None,
+        };
         let comment = format!("{} {reason}", Local::now().date_naive());
         let written = {
             let (path, list) = (path.clone(), self.clone());
@@ -123,7 +145,10 @@ impl DenyList {
         if let Err(source) = written.map_err(io::Error::other).flatten() {
             return Err(DenyError::File { path, source });
         }
-        self.change(|rules| rules.add(parsed));
+        self.change(|rules| {
+            rules.add(parsed);
+            manifest.inspect(|manifest| rules.resolve(manifest.id(), manifest));
+        });
 
         if let Some((catalogue, account)) = self.0.catalogue.as_ref().zip(account) {
             // The runner tries again, and reports a failure.

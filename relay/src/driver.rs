@@ -9,7 +9,7 @@ use crate::{
     announce::Announcer,
     cache::{self, Cache},
     catalogue::Catalogue,
-    deny::{self, DenyRunner},
+    deny::DenyRunner,
     directory::Directory,
     error::RunError,
     fill,
@@ -30,6 +30,7 @@ use crate::{
     store::{DiskExecutor, DiskHealth, Origin, films::Films, presence},
     transport,
     upstream::{Connector, MemoryBudget, Siblings, Upstream, search::Search},
+    verifier::Verifier,
 };
 use futures::FutureExt;
 use libp2p::identity::Keypair;
@@ -109,6 +110,7 @@ enum Subsystem {
     Cache,
     Origin,
     Presence,
+    Verifier,
     Storage,
     DenyList,
     Live,
@@ -129,6 +131,7 @@ impl Subsystem {
             Self::Cache => "cache",
             Self::Origin => "origin",
             Self::Presence => "search for lost contents",
+            Self::Verifier => "verification of last copies",
             Self::Storage => "storage node",
             Self::DenyList => "deny list",
             Self::Live => "live streams",
@@ -241,12 +244,14 @@ impl Driver {
         // Nothing is announced or served before the deny list is in effect.
         let own_list = self.config.own_deny_list.clone();
         let list = &self.judge.sources.deny;
-        let files = deny::open_files(own_list, self.config.deny_list.clone(), list, &self.problems);
+        let other_list = self.config.deny_list.clone();
+        let has_files = list.open(own_list, other_list, self.relay.local_manifests()).await;
         list.load_index().await;
         list.load_stored(self.relay.stores()).await;
         self.judge.load().await;
 
-        let subsystems = self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, files);
+        let subsystems =
+            self.spawn(listeners, Arc::clone(&upstream), connector, to_parents, has_files);
         tracing::info!(target: "nsn::shards", addr = %listen_addr, "shard service is listening");
         match misbehaviour {
             Some(crate::Misbehaviour::Withhold) => tracing::warn!(
@@ -316,7 +321,7 @@ impl Driver {
         upstream: Arc<Upstream>,
         connector: Option<Connector>,
         to_parents: Option<Connector>,
-        files: Vec<deny::ListFile>,
+        has_deny_files: bool,
     ) -> RunningSubsystems {
         let mut tasks = JoinSet::new();
         let stop_server = CancellationToken::new();
@@ -400,6 +405,12 @@ impl Driver {
             storage = Some(node);
         }
 
+        let verifier = self.origin.clone().map(|origin| Arc::new(Verifier::new(origin)));
+        if let Some(verifier) = verifier.clone() {
+            let running = async move { verifier.run().await };
+            let running = stop_rest.clone().run_until_cancelled_owned(running);
+            tasks.spawn(running.map(|_| Subsystem::Verifier));
+        }
         if let Some(origin) = &self.origin {
             let publisher = Publisher {
                 origin: Arc::clone(origin),
@@ -429,14 +440,13 @@ impl Driver {
         let prefetch_origin = self.origin.clone();
         let cache_and_fills =
             relay.as_ref().map(|relay| (Arc::clone(&relay.cache), relay.fills.clone()));
-        if !files.is_empty() || self.catalogue.is_some() {
+        if has_deny_files || self.catalogue.is_some() {
             let runner = DenyRunner {
-                files,
                 list: self.judge.sources.deny.clone(),
                 origin: self.origin.clone(),
                 relay: cache_and_fills.clone(),
+                films: Arc::clone(&self.films),
                 overlay: self.overlay.clone(),
-                problems: self.problems.clone(),
             };
             let running = runner.run(stop_rest.clone());
             tasks.spawn(running.map(|()| Subsystem::DenyList));
@@ -454,6 +464,8 @@ impl Driver {
             fill_wait: config.server.fill_wait,
             metrics: self.metrics.clone(),
             judge: Arc::clone(&self.judge),
+            intake: Arc::clone(&self.relay.shared.intake),
+            verifier,
             checks: Arc::new(tokio::sync::Semaphore::new(crate::lookup::MAX_CHECKS)),
         };
         let deps = server::Deps {

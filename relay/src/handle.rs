@@ -3,16 +3,16 @@
 use crate::{
     cache::{Cache, CacheStatus, Explanation, PinError, Tier},
     content::{
-        BlobId, ContentId, MAX_BLOB_LEN, Manifest, Progress,
+        BlobId, ContentId, Manifest, Progress,
         publish::{self, PublishError, Published},
     },
-    deny::{DenyError, DenyStatus},
+    deny::{DenyError, DenyStatus, LocalManifests},
     fill::Fills,
     judge::Judge,
     keep::{StorageNode, StorageStatus},
     metrics::Metrics,
     prefetch::{AnnouncedContent, PrefetchHandle},
-    publisher::PublishQueue,
+    publisher::{Intake, PublishQueue, UploadCounter},
     region::{self, LocalRegion, Region},
     server::gateway::Gateway,
     store::{DiskHealth, Origin, OriginStatus, PublishedContent, RemoveError, RemovedContent},
@@ -51,6 +51,7 @@ pub(crate) struct Shared {
     pub(crate) phase: watch::Receiver<Phase>,
     pub(crate) gateway: watch::Receiver<Option<Gateway>>,
     pub(crate) publishes: PublishQueue,
+    pub(crate) intake: Arc<Intake>,
     pub(crate) siblings: Siblings,
     pub(crate) local_region: LocalRegion,
     /// `None` on a node without a cache.
@@ -187,6 +188,26 @@ impl Relay {
 
     pub(crate) fn stores(&self) -> Stores<'_> {
         Stores { origin: self.shared.origin.as_deref(), cache: self.shared.cache.as_deref() }
+    }
+
+    pub(crate) fn local_manifests(&self) -> LocalManifests<'_> {
+        LocalManifests { stores: self.stores(), films: &self.shared.judge.sources.films }
+    }
+
+    /// Whether the node leaves the network. Callers then begin no new publication or upload.
+    pub async fn is_leaving(&self) -> bool {
+        self.shared.judge.is_leaving().await
+    }
+
+    /// Lets the service know of unfinished uploads, which hold the removal of a leaving node back. Call it once,
+    /// before the service runs.
+    pub fn set_upload_counter(&self, counter: UploadCounter) {
+        let _ = self.shared.intake.uploads.set(counter);
+    }
+
+    /// Whether the disk of the origin cannot be read, or is missing.
+    pub fn is_origin_missing(&self) -> bool {
+        self.stores().origin.is_some_and(|origin| !origin.is_present())
     }
 
     /// Whether all contents of the origin are known. Until then, which takes minutes after the start of a large node,
@@ -353,6 +374,7 @@ impl Relay {
         }
         origin.discover_content(id).await.map_err(|source| RemoveError { id, source })?;
 
+        self.shared.judge.sources.deny.save_if_denied(id, self.local_manifests()).await;
         // The entry comes first, so that no cache can stand in for the origin meanwhile or after a crash.
         if origin.content(id).is_some() {
             self.record_removal(id).await;
@@ -364,6 +386,7 @@ impl Relay {
     /// it as a partner then serve it only while it is registered or a super-node publishes it. Failures are logged.
     pub async fn record_removal(&self, id: ContentId) {
         let judge = &self.shared.judge;
+        judge.sources.deny.save_if_denied(id, self.local_manifests()).await;
         judge.sources.removals.add_own(id).await;
         Box::pin(judge.evict(id)).await;
     }
@@ -449,24 +472,48 @@ impl Relay {
         }
     }
 
-    /// Removes a blob from the cache, pinned or not, and withdraws its provider record. If it is a
-    /// manifest, the whole content is removed. Returns whether it was cached. It is fetched again on
-    /// the next request.
+    /// Pins a film whose manifest this node has. Returns those of its blobs that the cache lacks: each is pinned when a
+    /// viewer's request has fetched it.
+    ///
+    /// # Errors
+    /// If the manifest is unknown, or the film exceeds the limit for pinned blobs.
+    pub async fn pin_film(&self, id: ContentId) -> Result<Vec<BlobId>, PinError> {
+        let cache = self.shared.cache.as_ref().ok_or(PinError::NotHeld)?;
+        let manifest = self.known_manifest(id).await.ok_or(PinError::NotHeld)?;
+        let missing = cache.pin_film(&manifest).await?;
+
+        self.shared.judge.sources.films.learn(&manifest);
+        self.shared.judge.review_soon(id);
+        Ok(missing)
+    }
+
+    /// Unpins a film, and returns whether any of it was pinned. The shards of other pinned films stay pinned.
+    pub async fn unpin_film(&self, id: ContentId) -> bool {
+        let Some(cache) = &self.shared.cache else { return false };
+        cache.unpin_film(id, self.known_manifest(id).await.as_ref()).await
+    }
+
+    async fn known_manifest(&self, id: ContentId) -> Option<Manifest> {
+        match self.shared.judge.sources.films.peek(id) {
+            Some(film) => Some(film.manifest.clone()),
+            None => self.stores().manifest(id).await,
+        }
+    }
+
+    /// Removes a blob from the cache, pinned or not, and withdraws its provider record. If it is a manifest, the
+    /// whole content is removed and unpinned, except for the shards of other pinned films. Returns whether it was
+    /// cached. It is fetched again on the next request.
     ///
     /// # Errors
     /// If a file cannot be deleted. The blob is still not served until the node restarts.
     pub async fn purge(&self, id: BlobId) -> io::Result<bool> {
         let Some(cache) = &self.shared.cache else { return Ok(false) };
-        let mut result = Ok(());
-        if let Some(Some(manifest)) = cache.manifest(id, MAX_BLOB_LEN).await {
-            for part in manifest.shards() {
-                result = result.and(cache.purge(part.id.into()).await.map(|_| ()));
-            }
-        }
-        // The manifest is the last one, so that a failed purge can be repeated.
-        result?;
-        self.shared.judge.sources.films.forget(ContentId(id));
-        cache.purge(id).await
+        let id = ContentId(id);
+        let sources = &self.shared.judge.sources;
+        sources.deny.save_if_denied(id, self.local_manifests()).await;
+
+        sources.films.forget(id);
+        cache.purge_film(id).await
     }
 
     /// Adds a content id, or the address of an account, to the deny list, with the reason as a
@@ -475,7 +522,7 @@ impl Relay {
     /// # Errors
     /// See [`DenyError`].
     pub async fn deny(&self, entry: &str, reason: &str) -> Result<PathBuf, DenyError> {
-        self.shared.judge.sources.deny.add(entry, reason).await
+        self.shared.judge.sources.deny.add(entry, reason, self.local_manifests()).await
     }
 
     /// What the operator denies.

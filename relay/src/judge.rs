@@ -90,6 +90,27 @@ impl Judge {
         self.verdict(id, Audience::Nodes).is_served()
     }
 
+    /// Whether other nodes may get all blobs of a film. An order against another film can reach its shards.
+    pub(crate) fn is_offered_whole(&self, id: ContentId) -> bool {
+        let facts = self.facts(id);
+        let has_offered_shards = || {
+            let film = self.sources.films.peek(id);
+            film.is_some_and(|it| {
+                it.manifest.shards().iter().all(|it| self.is_offered(it.id.into()))
+            })
+        };
+        decide(&facts, Audience::Nodes).is_served()
+            && (facts.of_shards.is_empty() || has_offered_shards())
+    }
+
+    /// Whether this node leaves the network.
+    pub(crate) async fn is_leaving(&self) -> bool {
+        match &self.sources.catalogue {
+            Some(catalogue) => catalogue.is_leaving().await,
+            None => false,
+        }
+    }
+
     /// Whether the operator has denied a content, so that a storage node does not keep it.
     pub(crate) fn denies(&self, id: ContentId) -> bool {
         self.verdict(id.into(), Audience::Nodes).is_denied()

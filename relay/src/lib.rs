@@ -97,6 +97,7 @@ mod tests;
 pub mod traffic;
 mod uploaded;
 mod verdict;
+mod verifier;
 
 pub use catalogue::{
     Catalogue, CatalogueError, CatalogueIndex, CatalogueView, Channel, ContentState, LocalNode,
@@ -122,6 +123,7 @@ pub use nsn_upstream as upstream;
 pub use nsn_upstream::region;
 pub use overlay::{OpenStreamError, Overlay, Substream};
 pub use prefetch::{AccountId, AnnouncedContent, Sponsor};
+pub use publisher::UploadCounter;
 pub use region::Region;
 pub use removals::{MAX_REMOVALS, RemovalKey, Removals};
 pub use reputation::{NoReputation, ViewerReputation};
@@ -226,7 +228,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
     let films = Arc::new(films.for_connections(config.server.max_connections));
     let upstream = Arc::default();
     let sources = judge::Sources {
-        deny: deny::DenyList::new(own_list.cloned(), catalogue.clone(), uploads),
+        deny: deny::DenyList::new(own_list.cloned(), catalogue.clone(), uploads, problems.clone()),
         removals: Removals::new(config.removals_file.clone()),
         origin: origin.clone(),
         cache: cache.clone(),
@@ -263,6 +265,7 @@ pub fn build(config: Config, deps: Deps) -> Result<(Relay, Driver), BuildError> 
         judge: Arc::clone(&judge),
         phase: phase_receiver,
         gateway: gateway_receiver,
+        intake: Arc::new(publisher::Intake::new(publish_queue.clone())),
         publishes: publish_queue,
         siblings: siblings.clone(),
         local_region: local_region.clone(),

@@ -18,10 +18,12 @@ use crate::{
     live::Live,
     metrics::Metrics,
     playback::Playback,
+    publisher::Intake,
     quota::{ClientId, MemoryQuotas, QuotaGuard, SharedReservations},
     store::{Blob, DiskHealth, Origin, films::Films},
     upstream::{BlobReader, FetchError, FillError, MemoryBudget, Reservation},
     verdict::Audience,
+    verifier::Verifier,
     wire::{GROUP_LEN, GroupSpan, ServedFrom},
 };
 use std::{
@@ -50,6 +52,10 @@ const SCARCE_ABOVE: u64 = 25;
 /// Time for a preempted fill to leave the table, before its blob is requested again.
 const PREEMPTED_PAUSE: Duration = Duration::from_millis(50);
 
+/// Time for which a player's request waits until a lost blob of the origin is repaired, and the interval of its looks.
+const REPAIR_WAIT: Duration = Duration::from_secs(3);
+const REPAIR_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Finds blobs in the stores of this node and upstream.
 pub(crate) struct Lookup {
     pub(crate) films: Arc<Films>,
@@ -65,6 +71,9 @@ pub(crate) struct Lookup {
     pub(crate) judge: Arc<Judge>,
     /// Has a permit for each check of a blob that may run, so that a failing disk starts few.
     pub(crate) checks: Arc<Semaphore>,
+    pub(crate) intake: Arc<Intake>,
+    /// `None` without an origin.
+    pub(crate) verifier: Option<Arc<Verifier>>,
 }
 
 /// The parts that only a relay has.
@@ -222,7 +231,7 @@ impl Lookup {
         if let Some(found) = in_origin? {
             return Ok(found);
         }
-        let Some(relay) = &self.relay else { return Err(Refusal::NotFound) };
+        let Some(relay) = &self.relay else { return Box::pin(self.after_repair(request)).await };
         let in_cache = self
             .hedge(relay.cache.disk(), pin!(self.in_cache(relay, request)), request, fill)
             .await;
@@ -238,6 +247,22 @@ impl Lookup {
             return Err(Refusal::NotFound);
         }
         self.fetch(relay, request).await
+    }
+
+    /// Finds a blob that the origin lacks. If a stored film needs it, a player waits for its repair, and is never
+    /// told that it does not exist. Other clients have further sources.
+    async fn after_repair(&self, request: LookupRequest<'_>) -> Result<LookupHit, Refusal> {
+        let id = request.id;
+        let origin =
+            self.origin_of(id).filter(|it| request.playback.is_some() && it.uses_of(id) > 0);
+        let origin = origin.ok_or(Refusal::NotFound)?;
+
+        let _waiting = request.playback.map(Playback::wait_for_source);
+        let deadline = Instant::now() + REPAIR_WAIT;
+        while origin.len_of(id).is_none() && Instant::now() < deadline {
+            sleep(REPAIR_INTERVAL).await;
+        }
+        self.in_origin(request).await?.ok_or(Refusal::UpstreamFailed)
     }
 
     /// Waits for a store. While its disk is slow, a relay fetches the blob too, and the first to have it wins.
@@ -459,7 +484,9 @@ impl Lookup {
         let source = if reader.began_whole() { ServedFrom::Memory } else { ServedFrom::Upstream };
         let length = timeout(self.fill_wait, reader.wait_for_length());
         let timed_out = FillError::Fetch(FetchError::Failed);
+        let waiting = request.playback.map(Playback::wait_for_source);
         let length = length.await.unwrap_or(Err(timed_out));
+        drop(waiting);
         let len = length.map_err(|error| refusal(error, relay.fills.closed()))?;
         let memory = reader.reserve(&self.memory);
         let reservation = self.reserve(request.client, Some(request.id), len, memory).await?;

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +14,17 @@ pub struct Playback {
     pub shards_ahead: usize,
     left: CancellationToken,
     is_queued: Arc<AtomicBool>,
+    /// The number of its requests that wait for a source.
+    waiting: Arc<AtomicUsize>,
+}
+
+/// Counts a request as waiting for a source, until it is dropped.
+pub(crate) struct SourceWaitGuard<'a>(&'a AtomicUsize);
+
+impl Drop for SourceWaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
 }
 
 /// What to prefetch after a shard that is read.
@@ -41,6 +52,16 @@ impl Playback {
     /// Whether a request waits for a free fill, and may still be refused as busy.
     pub fn is_queued(&self) -> bool {
         self.is_queued.load(Relaxed)
+    }
+
+    /// Whether a request waits until another node accepts it, and not for this node's disk or queues.
+    pub fn is_waiting_for_source(&self) -> bool {
+        self.waiting.load(Relaxed) > 0
+    }
+
+    pub(crate) fn wait_for_source(&self) -> SourceWaitGuard<'_> {
+        self.waiting.fetch_add(1, Relaxed);
+        SourceWaitGuard(&self.waiting)
     }
 
     pub(crate) fn set_queued(&self, is_queued: bool) {

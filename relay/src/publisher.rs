@@ -7,7 +7,8 @@ use crate::{
     },
     store::{DiskExecutor, Origin},
 };
-use std::sync::Arc;
+use futures::future::BoxFuture;
+use std::sync::{Arc, OnceLock};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     task::JoinSet,
@@ -22,6 +23,31 @@ const MAX_WAITING: usize = 1024;
 pub(crate) struct PublishQueue {
     jobs: mpsc::Sender<PublishJob>,
     slots: Arc<Semaphore>,
+}
+
+/// Counts the uploads that have begun and are not stored yet; `None` if that is unknown.
+pub type UploadCounter = Box<dyn Fn() -> BoxFuture<'static, Option<usize>> + Send + Sync>;
+
+/// The files on their way into the origin, which a leaving node has to wait for.
+pub(crate) struct Intake {
+    publishes: PublishQueue,
+    pub(crate) uploads: OnceLock<UploadCounter>,
+}
+
+impl Intake {
+    pub(crate) fn new(publishes: PublishQueue) -> Self {
+        Self { publishes, uploads: OnceLock::new() }
+    }
+
+    /// The number of unfinished uploads and publications; `None` if that is unknown.
+    pub(crate) async fn count(&self) -> Option<usize> {
+        let uploads = match self.uploads.get() {
+            Some(count) => count().await?,
+            None => 0,
+        };
+        let PublishQueue { jobs, slots } = &self.publishes;
+        Some(uploads + jobs.max_capacity().saturating_sub(slots.available_permits()))
+    }
 }
 
 /// A request to publish a file.

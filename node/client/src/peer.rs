@@ -165,6 +165,9 @@ async fn unbind(Change { peer, sign }: &Change) -> Result<(), Error> {
     };
     let fields =
         vec![("account", json!(address)), ("key", json!(H256(key))), ("bound", json!(!is_last))];
+    if !is_last {
+        session.remark("from now on the node takes no new films: `nsn-node relay stay` on its machine lets it take them again");
+    }
     session
         .submit(Submission { call: RuntimeCall::Reputation(call), amount: 0, done, fields })
         .await

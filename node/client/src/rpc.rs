@@ -10,7 +10,7 @@ use jsonrpsee::{
     core::{ClientError, client::ClientT, params::ArrayParams},
     http_client::{HttpClient, HttpClientBuilder, transport},
     rpc_params,
-    types::error::METHOD_NOT_FOUND_CODE,
+    types::{ErrorObjectOwned, error::METHOD_NOT_FOUND_CODE},
 };
 use nsn_runtime::{Hash, Header};
 use serde::de::DeserializeOwned;
@@ -108,9 +108,7 @@ impl Rpc {
         params: ArrayParams,
     ) -> Result<T, Error> {
         self.request(method, params).await.map_err(|error| match &error {
-            ClientError::Call(refusal)
-                if refusal.code() == METHOD_NOT_FOUND_CODE && !is_unsafe(refusal.code(), refusal.message()) =>
-            {
+            ClientError::Call(refusal) if is_unknown_method(refusal) => {
                 let url = &self.url;
                 Error::Argument(format!(
                     "the node at {url} is older than this command: update it, or name another node with --rpc"
@@ -196,6 +194,11 @@ pub(super) fn is_unsafe(code: i32, message: &str) -> bool {
     code == METHOD_NOT_FOUND_CODE && message.contains("unsafe")
 }
 
+/// Whether the node does not have a method at all.
+pub(super) fn is_unknown_method(refusal: &ErrorObjectOwned) -> bool {
+    refusal.code() == METHOD_NOT_FOUND_CODE && !is_unsafe(refusal.code(), refusal.message())
+}
+
 /// The HTTP status with which a node refused a connection.
 fn http_status(error: &ClientError) -> Option<u16> {
     let ClientError::Transport(error) = error else { return None };
@@ -233,7 +236,7 @@ pub(super) fn is_loopback(url: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use jsonrpsee::{RpcModule, types::ErrorObjectOwned};
+    use jsonrpsee::RpcModule;
 
     use super::*;
     use crate::fake_node::FakeNode;

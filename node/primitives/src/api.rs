@@ -188,6 +188,13 @@ pub struct HandoverPage {
     pub films: Vec<HandoverFilm>,
     /// `after` of the next page, even if this one has no film; null at the end.
     pub next: Option<String>,
+    /// Uploads, publications and streams that the leaving node has begun and not stored yet. Null if it is older than
+    /// 0.5.0, and so goes on taking films.
+    #[serde(default)]
+    pub unfinished: Option<u32>,
+    /// Films of this page that count as safe though their last copy is unverified, since its node is older than 0.5.0.
+    #[serde(default)]
+    pub unverified: u32,
 }
 
 /// A film that would be lost with a leaving node.
@@ -199,6 +206,9 @@ pub struct HandoverFilm {
     pub title: String,
     /// Whether it has an active registration, so that storage nodes fetch it.
     pub is_registered: bool,
+    /// Whether one node that stays has a copy, which it has not finished verifying.
+    #[serde(default)]
+    pub is_being_verified: bool,
 }
 
 /// State of a registered content.

@@ -104,6 +104,9 @@ pub struct Node {
     /// Whether it is down, and its account has asked to unbind it. It is listed until the deposit is withdrawn.
     #[serde(default)]
     pub is_removed: bool,
+    /// Whether its account has asked to unbind it, whether it is down or not.
+    #[serde(default)]
+    pub is_leaving: bool,
     /// Whether it is up, but answers only over connections that it has opened itself: its overlay advertises no
     /// direct address, or two dials to those have failed.
     #[serde(default)]

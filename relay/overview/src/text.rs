@@ -178,6 +178,7 @@ impl Node {
         let lacks_https = self.roles.contains(&Role::Relay) && self.urls.is_empty();
         match (self.state, self.seen_ms) {
             _ if self.is_removed => "removed".into(),
+            (State::Up, _) if self.is_leaving => "up, leaving".into(),
             (State::Unknown, _) => "not asked yet".into(),
             (State::Up, _) if self.is_outbound_only => "outbound only".into(),
             (State::Up, _) if lacks_https || self.is_https_closed => "up, no HTTPS".into(),

@@ -167,6 +167,12 @@ impl Rules {
             contents: self.listed.contents.len(),
             accounts: self.listed.accounts.len(),
             registered: self.registered.len(),
+            unknown_shards: self
+                .listed
+                .contents
+                .iter()
+                .filter(|id| !self.shards.contains_key(id))
+                .count(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reads the files of the deny list, and finds the shards of denied contents.
 
 use super::{
-    DenyList, DenyStatus,
+    DenyList, DenyStatus, LocalManifests,
     file::{Entries, ListFile},
     rules::Rules,
 };
@@ -10,11 +10,10 @@ use crate::{
     content::{ContentId, Manifest},
     fill::{Fills, PrefetchResult},
     overlay::Overlay,
-    store::Origin,
+    store::{Origin, films::Films},
     stores::Stores,
 };
 use futures::{StreamExt, stream};
-use nsn_base::Problems;
 use std::{
     collections::HashSet,
     future::pending,
@@ -43,75 +42,96 @@ const PARALLEL: usize = 4;
 /// Manifests that are searched before new entries of the files get their turn.
 const BATCH: usize = 16;
 
-/// Kind of [`Problems`] for a file that cannot be used, or has invalid lines.
+/// Kind of the problem for a file that cannot be used, or has invalid lines.
 const PROBLEM: &str = "deny_list";
 
 /// Keeps the deny list up to date.
 pub(crate) struct DenyRunner {
-    pub(crate) files: Vec<ListFile>,
     pub(crate) list: DenyList,
     pub(crate) origin: Option<Arc<Origin>>,
     /// The relay's cache and fills.
     pub(crate) relay: Option<(Arc<Cache>, Fills)>,
+    pub(crate) films: Arc<Films>,
     pub(crate) overlay: Option<Arc<dyn Overlay>>,
-    pub(crate) problems: Problems,
-}
-
-/// The files of the deny list: the node's `own` one, and another one from the settings. Copies of both
-/// are beside the own one. Puts the list into effect.
-pub(crate) fn open_files(
-    own: Option<PathBuf>,
-    other: Option<PathBuf>,
-    list: &DenyList,
-    problems: &Problems,
-) -> Vec<ListFile> {
-    let copy = |name| own.as_ref().map(|own| own.with_file_name(name));
-    let paths = [(own.clone(), copy("denied.last")), (other, copy("deny_list.last"))];
-    let open = |(path, copy): (Option<PathBuf>, _)| {
-        Some(ListFile::new(path?, copy, |address| list.account(address)))
-    };
-    let mut files: Vec<_> = paths.into_iter().filter_map(open).collect();
-    load(&mut files, list, problems);
-    apply(&files, list);
-    files
-}
-
-/// Reads the files that have changed, and returns whether there were any.
-fn load(files: &mut [ListFile], list: &DenyList, problems: &Problems) -> bool {
-    let mut has_changed = false;
-    for file in &mut *files {
-        has_changed |= file.load(|address| list.account(address));
-    }
-    let faults: Vec<_> = files.iter().filter_map(|file| file.fault.as_deref()).collect();
-    match faults.is_empty() {
-        true => problems.clear(PROBLEM),
-        false => problems.report(
-            PROBLEM,
-            faults.join("; "),
-            "correct the file; its valid lines are in effect, or those of its last usable version",
-        ),
-    }
-    has_changed
-}
-
-/// Denies what any of the files denies.
-fn apply(files: &[ListFile], list: &DenyList) {
-    let mut entries = Entries::default();
-    for file in files {
-        entries.contents.extend(&file.entries.contents);
-        entries.accounts.extend(&file.entries.accounts);
-    }
-    list.change(|rules| rules.set_entries(entries));
-    let DenyStatus { contents, accounts, .. } = list.status();
-    tracing::info!(target: "nsn::shards", contents, accounts, "deny list read");
 }
 
 impl DenyList {
+    /// Opens the files of the deny list: the node's `own` one, and another one from the settings. Copies of both
+    /// are beside the own one. Puts the list into effect, and returns whether there is a file.
+    pub(crate) async fn open(
+        &self,
+        own: Option<PathBuf>,
+        other: Option<PathBuf>,
+        local: LocalManifests<'_>,
+    ) -> bool {
+        let copy = |name| own.as_ref().map(|own| own.with_file_name(name));
+        let paths = [(own.clone(), copy("denied.last")), (other, copy("deny_list.last"))];
+        let open = |(path, copy): (Option<PathBuf>, _)| {
+            Some(ListFile::new(path?, copy, |address| self.account(address)))
+        };
+
+        let mut files = self.0.files.lock().await;
+        *files = paths.into_iter().filter_map(open).collect();
+        self.load(&mut files);
+        self.apply(&files, local).await;
+        !files.is_empty()
+    }
+
+    /// Puts the changes of the files into effect.
+    pub(super) async fn reload(&self, local: LocalManifests<'_>) {
+        let mut files = self.0.files.lock().await;
+        if self.load(&mut files) {
+            self.apply(&files, local).await;
+        }
+    }
+
+    /// Reads the files that have changed, and returns whether there were any.
+    fn load(&self, files: &mut [ListFile]) -> bool {
+        let mut has_changed = false;
+        for file in &mut *files {
+            has_changed |= file.load(|address| self.account(address));
+        }
+        let faults: Vec<_> = files.iter().filter_map(|file| file.fault.as_deref()).collect();
+        match faults.is_empty() {
+            true => self.0.problems.clear(PROBLEM),
+            false => self.0.problems.report(
+                PROBLEM,
+                faults.join("; "),
+                "correct the file; its valid lines are in effect, or those of its last usable version",
+            ),
+        }
+        has_changed
+    }
+
+    /// Denies what any of the files denies. The manifests of new entries are saved first, since a storage node deletes
+    /// a denied content at once.
+    async fn apply(&self, files: &[ListFile], local: LocalManifests<'_>) {
+        let mut entries = Entries::default();
+        for file in files {
+            entries.contents.extend(&file.entries.contents);
+            entries.accounts.extend(&file.entries.accounts);
+        }
+
+        for &id in &entries.contents {
+            let is_new = !self.rules().against(id).is_denied;
+            if is_new {
+                self.save_local(id, local).await;
+            }
+        }
+        self.change(|rules| rules.set_entries(entries));
+        let DenyStatus { contents, accounts, .. } = self.status();
+        tracing::info!(target: "nsn::shards", contents, accounts, "deny list read");
+    }
+
     /// Denies the shards of the contents whose manifests are stored here. The start waits for this, which costs a seek
     /// or two for each denied content while the indexes load.
     pub(crate) async fn load_stored(&self, stores: Stores<'_>) {
         for id in self.unresolved() {
-            if let Some(manifest) = stores.manifest_unless_slow(id).await {
+            let manifest = match self.saved_manifest(id).await {
+                Some(manifest) => Some(manifest),
+                None => stores.manifest_unless_slow(id).await,
+            };
+            if let Some(manifest) = manifest {
                 self.change(|rules| rules.resolve(id, &manifest));
             }
         }
@@ -122,15 +142,13 @@ impl DenyRunner {
     /// Runs until `stop`. To search manifests that no node has takes hours if there are thousands. So
     /// meanwhile the files are read, and new entries whose manifests are stored here have their effect
     /// at once.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut files = std::mem::take(&mut self.files);
+    pub(crate) async fn run(self, stop: CancellationToken) {
         let missing = Notify::new();
         let reading = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                if load(&mut files, &self.list, &self.problems) {
-                    apply(&files, &self.list);
-                }
+                let local = LocalManifests { stores: self.stores(), films: &self.films };
+                self.list.reload(local).await;
             }
         };
         let resolving = async {
@@ -171,7 +189,8 @@ impl DenyRunner {
         let following = async {
             match &self.list.0.catalogue {
                 Some(chain) => {
-                    let publishers = self.list.follow_publishers(chain.index(), &self.problems);
+                    let publishers =
+                        self.list.follow_publishers(chain.index(), &self.list.0.problems);
                     tokio::join!(publishers, self.list.follow_takedowns(&**chain));
                 }
                 None => pending().await,
@@ -208,10 +227,16 @@ impl DenyRunner {
         }
     }
 
-    async fn stored_manifest(&self, id: ContentId) -> Option<Manifest> {
+    fn stores(&self) -> Stores<'_> {
         let cache = self.relay.as_ref().map(|(cache, _)| &**cache);
-        let stores = Stores { origin: self.origin.as_deref(), cache };
-        match stores.manifest(id).await {
+        Stores { origin: self.origin.as_deref(), cache }
+    }
+
+    async fn stored_manifest(&self, id: ContentId) -> Option<Manifest> {
+        if let Some(manifest) = self.list.saved_manifest(id).await {
+            return Some(manifest);
+        }
+        match self.stores().manifest(id).await {
             Some(manifest) => Some(manifest),
             None => self.list.barred_manifest(id).await,
         }

@@ -44,9 +44,14 @@ impl DenyList {
         pending().await
     }
 
-    /// Applies the rules to the shards of a content, and saves its manifest if root has barred or spared it.
+    /// Applies the rules to the shards of a content, and saves its manifest if it is denied, barred or spared.
     pub(super) async fn resolve(&self, id: ContentId, manifest: &Manifest) {
         self.change(|rules| rules.resolve(id, manifest));
+        let is_denied = self.rules().against(id).is_denied;
+        if is_denied {
+            self.save_manifest(manifest).await;
+        }
+
         let is_barred = self.rules().is_barred(id);
         let is_spared = self.rules().is_spared(id);
         if let Some(catalogue) = self.0.catalogue.as_ref().filter(|_| is_barred || is_spared) {

@@ -4,12 +4,10 @@ use super::{Judge, Sources, inquiry::MAX_SHARING};
 use crate::{
     cache::Cache,
     content::{BlobId, ContentId, Manifest},
-    store::films::cached_manifests,
     stores::Stores,
     verdict::{Audience, Verdict},
 };
-use futures::StreamExt;
-use std::{collections::HashSet, pin::pin};
+use std::collections::HashSet;
 use tokio::task::coop::consume_budget;
 
 impl Judge {
@@ -27,10 +25,15 @@ impl Judge {
             None => Stores { origin: origin.as_deref(), cache: Some(cache) }.manifest(id).await,
         };
         films.forget(id);
+        // Any manifest can list the shards that have single pins.
+        let pinned_manifest = manifest.as_ref().filter(|_| cache.is_pinned(id.into()));
+        if pinned_manifest.is_some() || cache.is_film_pinned(id).await {
+            cache.unpin_film(id, pinned_manifest).await;
+        }
 
         let shards = manifest.iter().flat_map(Manifest::shards).map(|it| BlobId::from(it.id));
         let mut shards: HashSet<_> = shards.filter(|it| films.find(*it).is_none()).collect();
-        keep_pins_of_others(cache, id, &mut shards).await;
+        shards.retain(|shard| !cache.is_pinned(*shard));
 
         // The manifest is the last one, so that the next sweep completes an interrupted eviction.
         let mut blobs: Vec<_> = shards.into_iter().chain([id.into()]).collect();
@@ -65,22 +68,6 @@ impl Judge {
                     .any(|it| self.is_offered(it.id.into()));
             if verdict.is_forbidden() && !is_shared {
                 purge(cache, shard).await;
-            }
-        }
-    }
-}
-
-/// Takes those out of a film's `shards` that were pinned for another film. The index of films may have dropped that.
-async fn keep_pins_of_others(cache: &Cache, id: ContentId, shards: &mut HashSet<BlobId>) {
-    if !cache.is_pinned(id.into()) {
-        return shards.retain(|shard| !cache.is_pinned(*shard));
-    }
-
-    let mut manifests = pin!(cached_manifests(cache));
-    while let Some(other) = manifests.next().await {
-        if other.id() != id {
-            for shard in other.shards() {
-                shards.remove(&shard.id.into());
             }
         }
     }

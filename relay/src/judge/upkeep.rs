@@ -177,7 +177,8 @@ impl Judge {
             }
         };
 
-        cache.indexed().await;
+        // First, since a denial ends the pins of single blobs.
+        cache.adopt_films().await;
         let mut changes = deny.changes();
         loop {
             evict_all().await;

@@ -94,6 +94,11 @@ impl SharedChannel {
         self.sender.borrow().is_some()
     }
 
+    /// Whether a stream is being sent to this super-node, or its film is still to be stored.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.has_sender() || !self.archive.is_empty()
+    }
+
     pub(super) fn status(&self) -> Option<StreamStatus> {
         let window = self.window()?;
         let channel = self.channel();

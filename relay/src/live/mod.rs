@@ -256,6 +256,11 @@ impl Live {
         shared.iter().filter_map(|shared| shared.status()).collect()
     }
 
+    /// The number of channels whose streams are sent to this super-node, or whose films are still to be stored.
+    pub(crate) fn unfinished(&self) -> usize {
+        lock(&self.channels).values().filter(|shared| shared.is_unfinished()).count()
+    }
+
     /// Changes of these streams from now on.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
@@ -308,7 +313,12 @@ impl Live {
         if key.map(|key| PeerId::from_public_key(&key.into())) != Some(peer) {
             return Err(Refusal::NotRegistered);
         }
+        let is_leaving = self.deps.judge.is_leaving().await;
         let mut channels = lock(&self.channels);
+        // A sender may return to finish its stream.
+        if is_leaving && !channels.get(&account).is_some_and(|shared| shared.is_unfinished()) {
+            return Err(Refusal::NotAssigned);
+        }
         let others =
             channels.iter().filter(|(other, shared)| **other != account && shared.has_sender());
         if others.count() >= self.config.streams {

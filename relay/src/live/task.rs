@@ -8,7 +8,12 @@ use super::{
     parents::{BlobKind, HeadQuery, Parent, ParentError},
 };
 use crate::{
-    content::manifest::ShardEntry, error::Refusal, sync::lock, transport::Windows, upstream::Link,
+    content::{ContentId, manifest::ShardEntry},
+    error::Refusal,
+    sync::lock,
+    transport::Windows,
+    upstream::Link,
+    verdict::Audience,
     wire::Code,
 };
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
@@ -290,6 +295,12 @@ impl ChannelTask {
 
     /// Does the steps that follow from a head, until the next one is due.
     async fn take(&self, link: &Link, quality: u8, received: Received) -> Result<(), LeaveReason> {
+        // Before a viewer can see the head. The stream has the bytes of its film.
+        if let Err(refusal) = self.check_film(received.head.film).await {
+            self.close(refusal);
+            return Err(LeaveReason::Silent);
+        }
+
         let has_room = self.shared.window().is_some() || self.live.has_room();
         let mut step =
             self.update(|state| state.ladder.on_head(quality, received, has_room, Instant::now()));
@@ -305,6 +316,14 @@ impl ChannelTask {
                 Some(Step::RequestHead) | None => return Ok(()),
             }
         }
+    }
+
+    /// Fails if the film of an ended stream is forbidden or gone.
+    async fn check_film(&self, film: Option<ContentId>) -> Result<(), Refusal> {
+        let Some(film) = film else { return Ok(()) };
+        let judge = &self.live.deps.judge;
+        let checked = Box::pin(judge.check_film(film, Audience::Viewers)).await;
+        checked.unwrap_or_else(|_| judge.verdict(film.into(), Audience::Viewers)).admit()
     }
 
     async fn fetch(&self, link: &Link, quality: u8, entries: Vec<ShardEntry>) -> Option<Step> {
@@ -378,12 +397,16 @@ impl ChannelTask {
         }
     }
 
-    /// Closes the channel when it is denied, barred, deleted or unwanted.
+    /// Closes the channel when it or the film of its stream is refused, or when it is deleted or unwanted.
     async fn supervise(&self) {
         let account = self.shared.channel().account;
         let on_chain = async {
             loop {
                 sleep(CHAIN_INTERVAL).await;
+                let film = self.shared.window().and_then(|window| window.head.film);
+                if let Err(refusal) = self.check_film(film).await {
+                    return refusal;
+                }
                 match self.live.read(account).await {
                     Ok(channel) => drop(self.update(|state| state.channel = channel)),
                     Err(Refusal::Internal) => {}

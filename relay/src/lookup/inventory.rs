@@ -5,14 +5,35 @@ use crate::{
     catalogue::{Catalogue, RegisteredContent},
     content::ContentId,
     error::Refusal,
-    wire::{MAX_STORED, StoredFilm, StoredPage},
+    verifier::Departure,
+    wire::{MAX_STORED, StoredFilm, StoredPage, Verification, WHOLE},
 };
 
 impl Lookup {
     /// The answer to [`Kept`](crate::wire::Request::Kept).
     pub(crate) async fn kept(&self, ids: &[ContentId]) -> Result<Vec<u8>, Refusal> {
         self.discover_contents(ids).await?;
-        Ok(ids.iter().map(|id| self.stored_share(*id)).collect())
+        let share = |id| if self.judge.is_offered_whole(id) { self.stored_share(id) } else { 0 };
+        Ok(ids.iter().copied().map(share).collect())
+    }
+
+    /// The answer to [`Verify`](crate::wire::Request::Verify).
+    pub(crate) async fn verify(
+        &self,
+        leaving: [u8; 32],
+        ids: &[ContentId],
+    ) -> Result<Vec<Verification>, Refusal> {
+        let leaves = match &self.judge.sources.catalogue {
+            Some(catalogue) => catalogue.leaves(leaving).await,
+            None => None,
+        };
+        let departure = leaves.map(|leaves| Departure { key: leaving, leaves });
+
+        let verification = |(id, share): (&ContentId, u8)| match &self.verifier {
+            Some(verifier) if share == WHOLE => verifier.ask(departure, *id),
+            _ => Verification::Missing,
+        };
+        Ok(ids.iter().zip(self.kept(ids).await?).map(verification).collect())
     }
 
     /// The answer to [`Published`](crate::wire::Request::Published).
@@ -36,13 +57,20 @@ impl Lookup {
         if !catalogue.is_leaving().await {
             return Err(Refusal::NotAssigned);
         }
-        let Some(origin) = &self.origin else { return Ok(StoredPage::default()) };
+        // Before the list, so that a film that is stored meanwhile is in one of both.
+        let unfinished =
+            self.intake.count().await.ok_or(Refusal::Requests)? + self.live.unfinished();
+        let unfinished = Some(u32::try_from(unfinished).unwrap_or(u32::MAX));
+        let Some(origin) = &self.origin else {
+            return Ok(StoredPage { unfinished, ..StoredPage::default() });
+        };
         if !origin.knows_all_contents() || !origin.is_present() {
             return Err(Refusal::Requests);
         }
 
         let ids = origin.ids_after(after, MAX_STORED);
-        let mut page = StoredPage { films: Vec::new(), next: ids.get(MAX_STORED - 1).copied() };
+        let next = ids.get(MAX_STORED - 1).copied();
+        let mut page = StoredPage { films: Vec::new(), next, unfinished };
         for content in ids.into_iter().filter_map(|id| origin.content(id)) {
             let mut id = content.content_id;
             let is_published = origin.is_published(id);

@@ -29,7 +29,7 @@ use crate::{
     removals::Removals,
     sync::lock,
     verdict::{Audience, Verdict},
-    wire::StoredPage,
+    wire::{StoredPage, Verification},
 };
 use nsn_base::arrivals::Arrivals;
 use std::{
@@ -195,9 +195,21 @@ impl Gateway {
     /// What it answers to [`Stored`](crate::wire::Request::Stored).
     ///
     /// # Errors
-    /// If the node is not being unbound, or does not know all its contents.
+    /// If the node is not leaving, or does not know all its contents.
     pub async fn stored_after(&self, after: Option<ContentId>) -> Result<StoredPage, Refusal> {
         self.0.lookup.stored_after(after).await
+    }
+
+    /// What it answers to [`Verify`](crate::wire::Request::Verify).
+    ///
+    /// # Errors
+    /// Like [`Self::kept`].
+    pub async fn verify(
+        &self,
+        leaving: [u8; 32],
+        ids: &[ContentId],
+    ) -> Result<Vec<Verification>, Refusal> {
+        self.0.lookup.verify(leaving, ids).await
     }
 
     /// Whether the blob is stored here, according to the index.

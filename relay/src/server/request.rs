@@ -211,6 +211,14 @@ impl RequestHandler {
                 let page = self.shared.lookup.stored_after(after).await?;
                 Ok(self.send_document(page.encode().into()).await)
             }
+            wire::Request::Verify { leaving, contents } => {
+                if contents.len() > MAX_HAS {
+                    return Err(Refusal::TooManyIds);
+                }
+                let verifications = self.shared.lookup.verify(leaving, &contents).await?;
+                let body: Bytes = verifications.iter().flat_map(Encode::encode).collect();
+                Ok(self.send_document(body).await)
+            }
             wire::Request::Offer { content } => self.accept(content).await,
             wire::Request::Follow { channel, after, viewers } => {
                 self.follow(channel, after, viewers).await

@@ -111,3 +111,50 @@ async fn removed_account_ends_the_problem_of_its_contents() {
     fs::write(&list, "").unwrap();
     until(|| !is_reported()).await;
 }
+
+/// Two versions of a film at a super-node, which share their first shard.
+async fn versions(origin: &Node) -> [crate::Manifest; 2] {
+    let version = |seed| [noise(64 * 1024, 90), noise(1000, seed)].concat();
+    [origin.publish(&version(91)).await, origin.publish(&version(92)).await]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denial_outlasts_a_removal_and_a_restart() {
+    for way in ["command", "editor", "earlier version"] {
+        let (list, dir, settings) = deny_list("");
+        let start = || Node::start_at(dir.path(), Role::Origin, settings.clone());
+        let mut origin = start().await;
+        let [denied, other] = versions(&origin).await;
+        match way {
+            "command" => drop(origin.relay.deny(&denied.id().to_string(), "").await.unwrap()),
+            "editor" => fs::write(&list, denied.id().to_string()).unwrap(),
+            _ => {
+                origin.stop().await.unwrap();
+                fs::write(&list, denied.id().to_string()).unwrap();
+                origin = start().await;
+            }
+        }
+        origin.relay.remove_content(denied.id()).await.unwrap().unwrap();
+        origin.stop().await.unwrap();
+
+        let origin = start().await;
+        assert!(origin.relay.verdict(shard(&other)).is_forbidden(), "{way}");
+        assert_eq!(origin.relay.deny_status().unknown_shards, 0);
+        origin.relay.deny(&blob(10, 93).0.to_string(), "").await.unwrap();
+        assert_eq!(origin.relay.deny_status().unknown_shards, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_with_a_refused_shard_is_not_counted() {
+    let (_list, _dir, settings) = deny_list("");
+    let origin = Node::start(Role::Origin, settings).await;
+    let [denied, other] = versions(&origin).await;
+    let gateway = origin.relay.gateway().borrow().clone().unwrap();
+    assert_eq!(gateway.kept(&[other.id()]).await.unwrap(), [crate::wire::WHOLE]);
+
+    origin.relay.deny(&denied.id().to_string(), "").await.unwrap();
+    until(|| origin.relay.verdict(other.id().into()).is_forbidden()).await;
+    assert_eq!(gateway.kept(&[other.id()]).await.unwrap(), [0]);
+    assert_eq!(gateway.published(&[other.id()]).await.unwrap(), [true]);
+}

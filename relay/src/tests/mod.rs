@@ -20,6 +20,7 @@ pub(crate) mod mesh;
 mod moved;
 mod other_chains;
 mod overlay;
+mod pins;
 mod prefetching;
 mod probing;
 mod regions;

@@ -1,4 +1,4 @@
-//! After random publications, registrations and orders, two relays serve what a simple model says.
+//! After random publications, registrations, orders and pins, two relays serve and pin what a simple model says.
 //!
 //! `NSN_SEED=7 NSN_SEEDS=100` runs other histories.
 
@@ -7,7 +7,7 @@ use super::{
     world::{Node, Options, Role, config, noise},
 };
 use crate::{
-    BlobId, Config, ContentState, Manifest, Takedowns,
+    BlobId, Config, ContentState, Manifest, Phase, Takedowns,
     gateway::GatewayRequest,
     wire::{Encoding, Priority},
 };
@@ -26,7 +26,7 @@ const SHARD_LEN: usize = 64 * 1024;
 /// The shards of each film. The last one is its own.
 const FILMS: [&[u64]; 5] = [&[0, 10], &[0, 11], &[0, 1, 12], &[1, 13], &[14]];
 
-const STEPS: usize = 40;
+const STEPS: usize = 50;
 
 /// What happens to a film or an account, which are named by index. A switch is also its own reversal.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,10 @@ enum Step {
     SwitchAccount(usize),
     SwitchTakedown(usize),
     SwitchSparing(usize),
-    Restart,
+    Pin(usize),
+    Unpin(usize),
+    Purge(usize),
+    Restart { is_drained: bool },
 }
 
 struct Registration {
@@ -56,6 +59,7 @@ struct Model {
     accounts: BTreeSet<usize>,
     barred: BTreeSet<usize>,
     spared: BTreeSet<usize>,
+    pinned: BTreeSet<usize>,
 }
 
 fn switch(set: &mut BTreeSet<usize>, item: usize) {
@@ -106,6 +110,15 @@ impl Model {
         (plays(true) == plays(false)).then(|| plays(true))
     }
 
+    /// Ends the pins of the films that a relay evicts: those that are gone, unless an order names them.
+    fn evict(&mut self) {
+        let is_evicted = |film: &usize| {
+            let has_order = self.denied.contains(film) || self.barred.contains(film);
+            self.is_gone(*film) && !has_order && self.denied_since(*film).is_none()
+        };
+        self.pinned = self.pinned.iter().copied().filter(|film| !is_evicted(film)).collect();
+    }
+
     fn draw(&self, chance: &mut StdRng) -> Step {
         // Orders are lifted as often as they are given, or soon nothing would play.
         let mut pick = |given: &BTreeSet<usize>, len| {
@@ -114,6 +127,7 @@ impl Model {
         };
         let film = pick(&BTreeSet::new(), FILMS.len());
         let account = pick(&BTreeSet::new(), ACCOUNTS.len());
+        let pinned = pick(&self.pinned, FILMS.len());
         let mut steps = vec![
             Step::PublishOrRemove(film),
             Step::PublishOrRemove(film),
@@ -122,9 +136,14 @@ impl Model {
             Step::SwitchAccount(account),
             Step::SwitchTakedown(pick(&self.barred, FILMS.len())),
             Step::SwitchSparing(film),
-            Step::Restart,
+            Step::Unpin(pinned),
+            Step::Purge(film),
+            Step::Restart { is_drained: chance.random() },
         ];
 
+        if self.plays(film) == Some(true) {
+            steps.extend([Step::Pin(film); 8]);
+        }
         if !self.is_active(film) {
             steps.extend([Step::Register { film, account }; 4]);
         }
@@ -241,14 +260,29 @@ impl World {
             Step::SwitchAccount(account) => switch(&mut model.accounts, account),
             Step::SwitchTakedown(film) => switch(&mut model.barred, film),
             Step::SwitchSparing(film) => switch(&mut model.spared, film),
-            Step::Restart => {
+            Step::Pin(film) => {
+                model.pinned.insert(film);
+                for node in &self.relays {
+                    node.relay.pin_film(self.films[film].id()).await.unwrap();
+                }
+            }
+            Step::Unpin(film) | Step::Purge(film) => {
+                model.pinned.remove(&film);
+                self.release(film, matches!(step, Step::Purge(_))).await;
+            }
+            Step::Restart { is_drained } => {
                 let relay = self.relays.pop().unwrap();
+                if is_drained {
+                    relay.relay.drain();
+                    relay.relay.phase().wait_for(|it| *it == Phase::Drained).await.unwrap();
+                }
                 let folder = relay.path().to_owned();
                 relay.stop().await.unwrap();
                 self.start_relay(&folder).await;
             }
         }
 
+        self.model.evict();
         match step {
             Step::SwitchDenial(_) | Step::SwitchAccount(_) => self.write_deny_list(),
             Step::SwitchTakedown(_) | Step::SwitchSparing(_) => {
@@ -258,6 +292,45 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Unpins or purges a film, which must cost the other pinned films no blob.
+    async fn release(&self, film: usize, is_purged: bool) {
+        let id = self.films[film].id();
+        for Node { relay, .. } in &self.relays {
+            match is_purged {
+                true => relay.purge(id.into()).await.unwrap(),
+                false => relay.unpin_film(id).await,
+            };
+
+            let cache = relay.shared.cache.as_ref().unwrap();
+            for other in self.model.pinned.iter().filter(|it| self.model.plays(**it) == Some(true))
+            {
+                assert!(blobs_of(&self.films[*other]).all(|blob| cache.is_pinned(blob)), "{other}");
+            }
+        }
+    }
+
+    /// The first film whose pins at a relay differ from the model.
+    async fn wrong_pins(&self, node: &Node) -> Option<usize> {
+        let cache = node.relay.shared.cache.as_ref().unwrap();
+        let pinned = self.model.pinned.iter();
+        let wanted: BTreeSet<_> = pinned.flat_map(|film| blobs_of(&self.films[*film])).collect();
+
+        for (film, manifest) in self.films.iter().enumerate() {
+            let is_pinned = self.model.pinned.contains(&film);
+            let must_be_whole = is_pinned && self.model.plays(film) == Some(true);
+            let is_right = |blob| match cache.is_pinned(blob) {
+                true => wanted.contains(&blob),
+                false => !must_be_whole,
+            };
+            if cache.is_film_pinned(manifest.id()).await != is_pinned
+                || !blobs_of(manifest).all(is_right)
+            {
+                return Some(film);
+            }
+        }
+        None
     }
 
     async fn publish_or_remove(&self, film: usize) {
@@ -289,6 +362,9 @@ impl World {
                     ));
                 }
             }
+            if let Some(film) = self.wrong_pins(relay).await {
+                difference.get_or_insert(format!("the pins of film {film} at relay {number}"));
+            }
         }
         difference
     }
@@ -298,6 +374,8 @@ async fn run(seed: u64) {
     let mut chance = StdRng::seed_from_u64(seed);
     let mut world = World::new().await;
     let mut history = Vec::new();
+    // A relay pins only a film whose manifest it has.
+    assert_eq!(world.difference().await, None);
 
     for _ in 0..STEPS {
         let step = world.model.draw(&mut chance);

@@ -4,15 +4,16 @@
 //! index has the manifests that were used last, and reads others from the stores.
 
 use crate::{
-    Origin, ROUND_LEN,
+    Origin,
     cache::{Cache, MAX_SCANNED},
     content::{BlobId, ContentId, MAX_BLOB_LEN, Manifest, manifest::ShardEntry},
+    manifest_scan::possible_manifests,
     sync::lock,
 };
 use futures::{Stream, StreamExt, stream};
 use lru::LruCache;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     future::ready,
     num::NonZeroUsize,
     ops::Range,
@@ -273,26 +274,12 @@ impl Films {
 }
 
 /// The manifests in a cache.
-pub fn cached_manifests(cache: &Cache) -> impl Stream<Item = Manifest> {
+fn cached_manifests(cache: &Cache) -> impl Stream<Item = Manifest> {
     let candidates = possible_manifests(cache.most_recent(MAX_SCANNED), |id| cache.len_of(id));
     stream::iter(candidates)
         .map(|id| cache.manifest(id, MAX_BLOB_LEN))
         .buffer_unordered(CACHE_READS)
         .filter_map(|manifest| ready(manifest.flatten()))
-}
-
-/// Those of `ids` that may be manifests, by their lengths. The full shards of a cache all have the
-/// same few round lengths, so most of them need not be read.
-fn possible_manifests(ids: Vec<BlobId>, len_of: impl Fn(BlobId) -> Option<u32>) -> Vec<BlobId> {
-    let lens: Vec<_> = ids.into_iter().filter_map(|id| Some((id, len_of(id)?))).collect();
-    let mut counts: HashMap<u32, u32> = HashMap::new();
-    for (_, len) in &lens {
-        *counts.entry(*len).or_default() += 1;
-    }
-    let is_shard = |len: u32| {
-        len.is_multiple_of(ROUND_LEN) && counts.get(&len).is_some_and(|count| *count > 1)
-    };
-    lens.into_iter().filter(|(_, len)| !is_shard(*len)).map(|(id, _)| id).collect()
 }
 
 #[cfg(test)]

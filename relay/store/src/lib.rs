@@ -20,6 +20,7 @@ mod disk_watch;
 pub mod films;
 #[cfg(test)]
 mod killing;
+mod manifest_scan;
 mod metrics;
 mod open_blob;
 mod origin;

@@ -14,6 +14,11 @@ pub enum Error {
     /// The operator has not allowed the account.
     #[error("this node is no gateway for that account")]
     Forbidden,
+    /// The node is being unbound, and may be switched off at any time.
+    #[error(
+        "this node is leaving its network, and takes no new films: ask its operator for another one"
+    )]
+    Leaving,
     /// The content is denied or taken down.
     #[error("this node's operator withholds this film, or it was taken down")]
     Denied,

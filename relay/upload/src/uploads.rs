@@ -224,9 +224,22 @@ impl Uploads {
         record: &Record,
         quota: u64,
     ) -> Result<Vec<String>, Error> {
+        self.check_staying().await?;
         let disk_free = self.spool.free().await?;
         Candidate { record, quota, config: &self.config, disk_free }
             .admit(&state.records(), unix_ms())
+    }
+
+    /// Fails if the node leaves the network.
+    async fn check_staying(&self) -> Result<(), Error> {
+        if self.catalogue.is_leaving().await { Err(Error::Leaving) } else { Ok(()) }
+    }
+
+    /// The number of uploads that have begun, and are neither stored nor expired.
+    pub async fn unfinished(&self) -> Result<usize, Error> {
+        let is_open =
+            |it: &Record| it.outcome.is_none() && (it.is_complete() || unix_ms() < it.expires_ms());
+        Ok(self.state().await?.uploads.values().filter(|it| is_open(&it.record.borrow())).count())
     }
 
     async fn insert(

@@ -47,9 +47,14 @@ pub trait Catalogue: Send + Sync + 'static {
     /// Whether a block that cannot be reverted has a takedown of this content; false if that cannot be read.
     fn is_taken_down(&self, id: ContentId) -> BoxFuture<'_, bool>;
 
-    /// Whether this node's account has asked to unbind it, by the best block.
+    /// Whether this node has seen its own unbinding, by the best block or earlier, and so takes no new films.
     fn is_leaving(&self) -> BoxFuture<'_, bool> {
         Box::pin(async { false })
+    }
+
+    /// The block from which the deposit of a node can be withdrawn, if the best block shows it as being unbound.
+    fn leaves(&self, _key: [u8; 32]) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(async { None })
     }
 
     /// The node's index of the catalogue.

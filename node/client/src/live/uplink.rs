@@ -205,7 +205,8 @@ impl Uplink {
         let answer = answer.map_err(|error| match error {
             ExchangeError::Refused { code: Code::BadRequest, .. } => Failure::Refused(format!(
                 "{node} takes no stream from here: it needs --super-node, this version, and for \
-                 another machine {account} in shards.live.accept"
+                 another machine {account} in shards.live.accept. A node that is leaving its network \
+                 takes none"
             )),
             ExchangeError::Refused { code: Code::NotFound, .. } => Failure::Refused(format!(
                 "{node} refuses the channel: it has another live key, is deleted or barred, or the \

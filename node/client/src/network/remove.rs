@@ -88,7 +88,9 @@ impl Remove {
         };
         let Target { key, .. } = target(chain.rpc(), Some(peer)).await?;
         let Some(membership) = Membership::read(&chain, key).await? else {
-            return self.print_end(peer, &Handover::Complete);
+            let handover = Handover::read(chain.rpc(), peer).await;
+            handover.warnings().into_iter().for_each(print_remark);
+            return self.print_end(peer, &handover);
         };
         let node = find()?;
 
@@ -102,12 +104,11 @@ impl Remove {
         submit_all(&chain, owner, membership.leaving_calls(key)).await?;
 
         let is_lost = machine::is_lost(&overview, node);
-        let handover =
-            if is_lost { Handover::Complete } else { Handover::read(chain.rpc(), peer).await };
+        let handover = Handover::read(chain.rpc(), peer).await;
         handover.warnings().into_iter().for_each(print_remark);
 
-        // An unbound node is no longer asked for its films.
-        if membership.may_withdraw() && !matches!(handover, Handover::Incomplete { .. }) {
+        // Other nodes may no longer find an unbound one. The deposits of a silent machine need not wait.
+        if membership.may_withdraw() && !handover.is_incomplete() {
             let withdrawal = pallet_reputation::Call::withdraw { key };
             submit_all(&chain, owner, vec![withdrawal.into()]).await?;
         }
@@ -202,6 +203,7 @@ impl Remove {
     ) -> Result<(), Error> {
         let time = |blocks| duration(blocks, chain.slot_ms());
         let state = match needed_for {
+            0 if handover.films().is_none() => "is removed, but its films are unknown. Keep its disk, and repeat this command if the machine returns".to_owned(),
             _ if !handover.is_complete() => "is leaving. Keep it running until others have all its films, and repeat this command".to_owned(),
             0 => "is removed, and its machine can be switched off".to_owned(),
             _ => format!(

@@ -146,6 +146,8 @@ impl Drain {
             let Shards { phase, resumptions, .. } =
                 rpc.call("relay_v1_status", rpc_params![]).await?;
             if phase == "drained" {
+                print_remark("`nsn-node relay resume` undoes this without a restart");
+                // Scripts compare this line.
                 let text = "drained; restart the node to serve again";
                 return self.node.print(json!({ "phase": phase }), text);
             }
@@ -177,6 +179,14 @@ pub(super) async fn resume(node: &ClientArgs) -> Result<(), Error> {
         }
     }
     Err(Error::Argument("the shard service does not serve again; see `nsn-node doctor`".into()))
+}
+
+/// Lets a leaving node take new films again.
+pub(super) async fn stay(node: &ClientArgs) -> Result<(), Error> {
+    let was_leaving: bool = node.rpc()?.call_recent("relay_v1_stay", rpc_params![]).await?;
+    let text =
+        if was_leaving { "the node takes new films again" } else { "the node was not leaving" };
+    node.print(json!({ "was_leaving": was_leaving }), text)
 }
 
 #[cfg(test)]

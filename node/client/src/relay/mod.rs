@@ -28,7 +28,7 @@ pub enum Command {
     Pin(Pin),
     /// Remove contents from the relay's cache, even if they are pinned.
     ///
-    /// The next request fetches them again. To prevent that, use `relay deny`.
+    /// Shards of other pinned films stay. The next request fetches the others again. To prevent that, use `relay deny`.
     Purge(Purge),
     /// Block contents on this node, or everything that an account has registered.
     ///
@@ -38,6 +38,11 @@ pub enum Command {
     Drain(Drain),
     /// Serve video again after `relay drain`.
     Resume(ClientArgs),
+    /// Take new films again, although the node was unbound.
+    ///
+    /// After `network remove` or `peer unbind`, a node takes no uploads, publications or streams, since its machine
+    /// may be switched off. Binding it again has the same effect as this command.
+    Stay(ClientArgs),
 }
 
 /// Traffic such as `5.00 TB`, in decimal units like the limits of network providers.
@@ -55,6 +60,7 @@ impl Command {
             Self::Deny(command) => command.run().await,
             Self::Drain(command) => command.run().await,
             Self::Resume(node) => changes::resume(node).await,
+            Self::Stay(node) => changes::stay(node).await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `nsn-node relay pin`.
 
-use std::{iter, pin::pin, time::Duration};
+use std::{collections::HashSet, iter, time::Duration};
 
 use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -11,6 +11,7 @@ use nsn_relay::{
     client::{self as viewer, ViewError, Viewer},
     wire::{Code, ExchangeError},
 };
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -18,12 +19,15 @@ use crate::{
     Error,
     content::{GivenId, PartsArgs, addresses_of, for_each},
     progress::Bar,
-    rpc::{ClientArgs, Rpc},
+    rpc::{ClientArgs, Rpc, is_unknown_method},
     text::size,
 };
 
 /// Number of shards that are fetched at a time.
 const PARALLEL: usize = 8;
+
+/// Number of shards that are fetched before the node is asked which ones it still lacks.
+const BATCH: usize = 128;
 
 /// Number of times that a shard is fetched until the cache keeps it. A full cache keeps what is
 /// requested more often than others.
@@ -58,11 +62,9 @@ impl Pin {
                 let manifest = viewer.manifest(id).await;
                 let (manifest, _) = manifest.map_err(|error| manifest_error(id, error))?;
                 if self.undo {
-                    for (blob, _) in blobs(id, &manifest) {
-                        rpc.call::<bool>("relay_v1_unpin", rpc_params![blob.to_string()]).await?;
-                    }
+                    unpin(&rpc, &manifest).await?;
                 } else {
-                    pin_all(&rpc, &viewer, id, &manifest, self.node.json).await?;
+                    pin(&rpc, &viewer, &manifest, self.node.json).await?;
                 }
                 let (id, len) = (id.to_string(), manifest.total_len());
                 let json = json!({ "content_id": id, "total_len": len, "pinned": !self.undo });
@@ -107,42 +109,83 @@ fn blobs(id: ContentId, manifest: &Manifest) -> Vec<(BlobId, u64)> {
     iter::once((id.into(), 0)).chain(shards).collect()
 }
 
-async fn pin_all(
+/// Calls a method for a whole film. `None` from a node before 0.5.0, which pins only blobs.
+async fn call_for_film<T: DeserializeOwned>(
     rpc: &Rpc,
-    viewer: &Viewer,
+    method: &str,
     id: ContentId,
-    manifest: &Manifest,
-    is_quiet: bool,
-) -> Result<(), Error> {
+) -> Result<Option<T>, Error> {
+    match rpc.request(method, rpc_params![id.to_string()]).await {
+        Err(ClientError::Call(refusal)) if is_unknown_method(&refusal) => Ok(None),
+        answer => answer.map(Some).map_err(|error| rpc.explain(error)),
+    }
+}
+
+async fn unpin(rpc: &Rpc, manifest: &Manifest) -> Result<(), Error> {
+    let id = manifest.id();
+    if call_for_film::<bool>(rpc, "relay_v1_unpinFilm", id).await?.is_none() {
+        for (blob, _) in blobs(id, manifest) {
+            rpc.call::<bool>("relay_v1_unpin", rpc_params![blob.to_string()]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Pins a film, and fetches its blobs through the relay until the cache has them all.
+async fn pin(rpc: &Rpc, viewer: &Viewer, manifest: &Manifest, is_quiet: bool) -> Result<(), Error> {
+    let id = manifest.id();
+    let mut missing = blobs(id, manifest);
     let mut bar = Bar::new("pinning", is_quiet);
-    let pinned = stream::iter(blobs(id, manifest)).map(|(blob, len)| async move {
-        pin_blob(rpc, viewer, blob).await?;
-        Ok::<u64, Error>(len)
-    });
-    let mut pinned = pin!(pinned.buffer_unordered(PARALLEL));
-    let mut done = 0;
-    while let Some(len) = pinned.try_next().await? {
-        done += len;
-        bar.set("pinning", done, manifest.total_len());
+    let mut tries = 0;
+    loop {
+        let before = missing.len();
+        missing = pin_cached(rpc, id, missing).await?;
+        let Some((blob, _)) = missing.first() else { break };
+        tries = if missing.len() < before { 1 } else { tries + 1 };
+        if tries > TRIES {
+            return Err(Error::Argument(format!(
+                "the cache does not keep the shard {blob}: the disk is full of contents that are requested more often (give the relay a larger --relay-cache-size), or this node has published it and keeps it anyway"
+            )));
+        }
+
+        let mut done = manifest.total_len() - missing.iter().map(|(_, len)| len).sum::<u64>();
+        let fetching = missing
+            .iter()
+            .copied()
+            .take(BATCH)
+            .map(|(blob, len)| async move { viewer.fetch(blob).await.map(|_| len) });
+        let mut fetched = stream::iter(Vec::from_iter(fetching)).buffer_unordered(PARALLEL);
+        while let Some(len) = fetched.try_next().await? {
+            done += len;
+            bar.set("pinning", done, manifest.total_len());
+        }
+        sleep(PAUSE).await;
     }
     bar.finish();
     Ok(())
 }
 
-/// Pins a blob. If the cache does not have it, fetches it through the relay first.
-async fn pin_blob(rpc: &Rpc, viewer: &Viewer, blob: BlobId) -> Result<(), Error> {
-    for _ in 0..TRIES {
+/// Pins what the cache has of a film. Returns those of `blobs` that may still be missing.
+async fn pin_cached(
+    rpc: &Rpc,
+    id: ContentId,
+    mut blobs: Vec<(BlobId, u64)>,
+) -> Result<Vec<(BlobId, u64)>, Error> {
+    if let Some(missing) = call_for_film::<HashSet<String>>(rpc, "relay_v1_pinFilm", id).await? {
+        blobs.retain(|(blob, _)| missing.contains(&blob.to_string()));
+        return Ok(blobs);
+    }
+
+    let later = blobs.split_off(BATCH.min(blobs.len()));
+    let mut missing = Vec::new();
+    for (blob, len) in blobs {
         match rpc.request::<()>("relay_v1_pin", rpc_params![blob.to_string()]).await {
-            Ok(()) => return Ok(()),
-            Err(error) if is_missing(&error) => {}
+            Ok(()) => {}
+            Err(error) if is_missing(&error) => missing.push((blob, len)),
             Err(error) => return Err(rpc.explain(error)),
         }
-        viewer.fetch(blob).await?;
-        sleep(PAUSE).await;
     }
-    Err(Error::Argument(format!(
-        "the cache does not keep the shard {blob}: the disk is full of contents that are requested more often (give the relay a larger --relay-cache-size), or this node has published it and keeps it anyway"
-    )))
+    Ok([missing, later].concat())
 }
 
 /// Whether a blob was not pinned because the cache does not have it.

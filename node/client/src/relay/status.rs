@@ -61,6 +61,9 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
     let Shards { phase, region, viewers, bytes_served, origin, relay, traffic, denied, .. } =
         service;
     let mut lines = vec![format!("state      {phase}, as {}", service.roles())];
+    if service.leaving {
+        lines.push("leaving    it takes no new films, since it was unbound".to_owned());
+    }
     if service.indexing {
         lines.push(
             "index      loading: publishing waits, and the stored sizes below are incomplete"
@@ -132,7 +135,7 @@ fn describe(service: &Shards, advertised: Option<&[String]>) -> Vec<String> {
     if let Some(Origin { contents, bytes }) = origin {
         lines.push(format!("stored     {}, {}", count(*contents, "content"), size(*bytes)));
     }
-    if let Some(Denied { contents, accounts, registered }) = denied {
+    if let Some(Denied { contents, accounts, registered, .. }) = denied {
         let of_accounts =
             format!("{} with {}", count(*accounts, "account"), count(*registered, "content"));
         let parts = [(*contents, count(*contents, "content")), (*accounts, of_accounts)];

@@ -313,6 +313,7 @@ pub(crate) struct Shards {
     pub(crate) denied: Option<Denied>,
     pub(crate) indexing: bool,
     pub(crate) resumptions: u32,
+    pub(crate) leaving: bool,
     pub(crate) http: Option<Http>,
 }
 
@@ -352,6 +353,7 @@ pub(crate) struct Denied {
     pub(crate) accounts: u64,
     /// Contents of these accounts.
     pub(crate) registered: u64,
+    pub(crate) unknown_shards: u64,
 }
 
 /// The region of the node.

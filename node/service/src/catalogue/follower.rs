@@ -23,7 +23,7 @@ use sp_consensus::SyncOracle;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{MAX_NODES, Metrics, StorageNodes, read_at};
+use super::{Departure, MAX_NODES, Metrics, StorageNodes, read_at};
 use crate::chain::{Chain, Client, settled, time::has_caught_up};
 
 /// Maximum number of notifications merged into one update. They carry no data.
@@ -43,6 +43,7 @@ const PROBLEM: &str = "storage_node_dropped";
 pub(crate) struct Follower {
     pub(super) client: Arc<Client>,
     pub(super) own_key: OverlayKey,
+    pub(super) departure: Arc<Departure>,
     pub(super) nodes: watch::Sender<StorageNodes>,
     /// The part for the shard service, which only changes with the list and the number of contents.
     pub(super) views: watch::Sender<Arc<CatalogueView>>,
@@ -77,6 +78,7 @@ impl Follower {
     /// Moves to the settled block. If its state cannot be read (there is none during a warp sync),
     /// the next block triggers another attempt. Blocks during the runtime calls.
     pub(crate) fn refresh(&self) {
+        self.departure.refresh();
         let block = settled(&self.client);
         let known = self.nodes.borrow().clone();
         if known.block == block || !has_caught_up(&self.client) {

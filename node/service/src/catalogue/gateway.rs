@@ -41,6 +41,10 @@ impl nsn_upload::Catalogue for Catalogue {
         })
     }
 
+    fn is_leaving(&self) -> BoxFuture<'_, bool> {
+        Box::pin(Self::is_leaving(self))
+    }
+
     fn normalize(&self, address: &str) -> Option<String> {
         parse_account(address).ok().map(|account| account.to_string())
     }

@@ -13,6 +13,7 @@
 //!
 //! A chain whose runtime has no catalogue yet is one without contents and storage nodes.
 
+mod departure;
 mod follower;
 mod gateway;
 pub(crate) mod index;
@@ -22,7 +23,7 @@ mod nodes;
 #[cfg(test)]
 mod tests;
 
-use std::{ops::Range, path::PathBuf, sync::Arc};
+use std::{io, ops::Range, path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
 use libp2p::PeerId;
@@ -47,6 +48,7 @@ use crate::{
     directory::{Directory, Provider, lookup_error},
 };
 
+use departure::Departure;
 pub(crate) use follower::Follower;
 pub(crate) use links::{is_own_link, uploaded_version};
 pub(crate) use metrics::Metrics;
@@ -93,7 +95,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Catalogue {
     pub(crate) index: index::Index,
     client: Arc<Client>,
-    own_key: OverlayKey,
+    departure: Arc<Departure>,
     nodes: watch::Receiver<StorageNodes>,
     views: watch::Receiver<Arc<CatalogueView>>,
     directory: Directory,
@@ -113,19 +115,33 @@ pub(crate) fn build(
 ) -> (Catalogue, Follower) {
     let (nodes, views) =
         (watch::Sender::new(StorageNodes::default()), watch::Sender::new(Arc::default()));
+    let mark_file = index_file.with_file_name("leaving.json");
+    let departure = Arc::new(Departure::open(client.clone(), own_key, mark_file));
     let catalogue = Catalogue {
         index: index::Index::new(index_file, client.clone()),
         client: client.clone(),
-        own_key,
+        departure: Arc::clone(&departure),
         nodes: nodes.subscribe(),
         views: views.subscribe(),
         directory,
         block: settled,
     };
-    (catalogue, Follower { client, own_key, nodes, views, metrics, problems })
+    (catalogue, Follower { client, own_key, departure, nodes, views, metrics, problems })
 }
 
 impl Catalogue {
+    /// Whether this node has seen its own unbinding, and so takes no new films.
+    pub(crate) async fn is_leaving(&self) -> bool {
+        let departure = Arc::clone(&self.departure);
+        tokio::task::spawn_blocking(move || departure.refresh()).await.unwrap_or(false)
+    }
+
+    /// Lets a leaving node take new films again. Returns whether it was leaving.
+    pub(crate) async fn stay(&self) -> io::Result<bool> {
+        let departure = Arc::clone(&self.departure);
+        tokio::task::spawn_blocking(move || departure.clear()).await?
+    }
+
     /// A reader of the finalised block if `is_required`, however far that lags behind the best one.
     pub(crate) fn with_finality(&self, is_required: bool) -> Self {
         let mut reader = self.clone();
@@ -406,10 +422,18 @@ impl nsn_relay::Catalogue for Catalogue {
     }
 
     fn is_leaving(&self) -> BoxFuture<'_, bool> {
-        let Self { client, own_key, .. } = self.clone();
-        let read =
-            move || storage::is_unbinding(&client, client.headers().info().best_hash, &own_key);
-        Box::pin(async { tokio::task::spawn_blocking(read).await.unwrap_or(false) })
+        Box::pin(Self::is_leaving(self))
+    }
+
+    fn leaves(&self, key: [u8; 32]) -> BoxFuture<'_, Option<u32>> {
+        let client = self.client.clone();
+        let read = move || storage::membership(&client, client.headers().info().best_hash, &key);
+        Box::pin(async {
+            match tokio::task::spawn_blocking(read).await {
+                Ok(storage::Membership::Unbinding { leaves }) => Some(leaves),
+                _ => None,
+            }
+        })
     }
 
     fn index(&self) -> &dyn CatalogueIndex {

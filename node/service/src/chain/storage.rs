@@ -21,11 +21,29 @@ pub(crate) fn binding(client: &Client, at: Hash, key: &OverlayKey) -> Option<Bin
     read(client, at, &reputation_key("Bound", key))
 }
 
+/// How a key belongs to the network.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Membership {
+    /// Also if the state is missing.
+    Unbound,
+    Bound,
+    /// Its account has asked to unbind it, and can withdraw the deposit from this block on.
+    Unbinding {
+        leaves: u32,
+    },
+}
+
+pub(crate) fn membership(client: &Client, at: Hash, key: &OverlayKey) -> Membership {
+    match read::<(Binding, u128, Option<u32>)>(client, at, &reputation_key("Bound", key)) {
+        None => Membership::Unbound,
+        Some((_, _deposit, None)) => Membership::Bound,
+        Some((_, _deposit, Some(leaves))) => Membership::Unbinding { leaves },
+    }
+}
+
 /// Whether the account of a bound key has asked to unbind it.
 pub(crate) fn is_unbinding(client: &Client, at: Hash, key: &OverlayKey) -> bool {
-    let whole: Option<(Binding, u128, Option<u32>)> =
-        read(client, at, &reputation_key("Bound", key));
-    matches!(whole, Some((_, _deposit, Some(_leaves))))
+    matches!(membership(client, at, key), Membership::Unbinding { .. })
 }
 
 /// The last block of an active validator, on chains with the pallet `Validators`.

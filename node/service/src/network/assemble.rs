@@ -108,6 +108,7 @@ impl Service {
             _ if is_paused => State::Paused,
             _ => answered,
         };
+        let is_leaving = storage::is_unbinding(&self.client, block.hash, &member.key);
         let audits = known.history.audits.get(&member.peer_id);
         Node {
             peer_id: member.peer_id.clone(),
@@ -126,8 +127,8 @@ impl Service {
             https_checks: self.partners.checks(&member.peer_id),
             is_outbound_only: observed.is_some_and(|it| it.is_outbound_only()),
             is_https_closed: observed.is_some_and(|it| it.is_https_closed()),
-            is_removed: answered.is_down()
-                && storage::is_unbinding(&self.client, block.hash, &member.key),
+            is_removed: answered.is_down() && is_leaving,
+            is_leaving,
         }
     }
 

@@ -11,8 +11,8 @@ use nsn_relay::{
     gateway::Gateway,
     upstream::Link,
     wire::{
-        self, Activity, ExchangeError, ExchangeTimeouts, RequestTransport, ResponseReader,
-        StoredPage,
+        self, Activity, Code, ExchangeError, ExchangeTimeouts, RequestTransport, ResponseReader,
+        StoredPage, Verification,
     },
 };
 use tokio::sync::OnceCell;
@@ -27,6 +27,13 @@ pub(super) const TIMEOUTS: ExchangeTimeouts = ExchangeTimeouts { header: TIMEOUT
 pub(super) enum Contact {
     Own(Gateway),
     Other(Box<PeerLink>),
+}
+
+/// A node's answer to the request to verify its copies.
+pub(super) enum Verified {
+    Each(Vec<Verification>),
+    /// Its version does not know the request.
+    TooOld,
 }
 
 /// Sends requests over the overlay, whose connections the survey has opened anyway. A node that takes none there is
@@ -74,6 +81,20 @@ impl Contact {
         match self {
             Self::Own(gateway) => gateway.published(ids).await.ok(),
             Self::Other(link) => wire::published(&**link, ids, TIMEOUTS).await.ok(),
+        }
+    }
+
+    /// See [`wire::verify`].
+    pub(super) async fn verify(&self, leaving: [u8; 32], ids: &[ContentId]) -> Option<Verified> {
+        let link = match self {
+            Self::Own(gateway) => {
+                return gateway.verify(leaving, ids).await.ok().map(Verified::Each);
+            }
+            Self::Other(link) => &**link,
+        };
+        match wire::verify(link, leaving, ids, TIMEOUTS).await {
+            Err(ExchangeError::Refused { code: Code::BadRequest, .. }) => Some(Verified::TooOld),
+            answer => answer.ok().map(Verified::Each),
         }
     }
 

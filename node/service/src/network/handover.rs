@@ -1,7 +1,7 @@
 //! Finds the films that would be lost with a node that leaves the network.
 //!
 //! It asks that node what it stores, and the others whether they have it. The census is not used: it knows only
-//! registered films, and its answers may be hours old.
+//! registered films, and its answers may be hours old. A node that would be the last holder of a film first reads its copy.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -20,20 +20,24 @@ use nsn_primitives::{
 use nsn_relay::{
     BlobId, ContentId,
     placement::plan::NEXT_IN_LINE,
-    wire::{StoredFilm, StoredPage, WHOLE},
+    wire::{StoredFilm, StoredPage, Verification, WHOLE},
 };
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::contact::{Contacts, TIMEOUT};
+use super::contact::{Contacts, TIMEOUT, Verified};
 use crate::{
     catalogue::{Catalogue, ReadError, text},
-    chain::{Client, storage},
+    chain::{
+        Client,
+        storage::{self, Membership},
+    },
 };
 
-/// Time for the answers of all other nodes. A call over HTTPS has 25 s in all.
-const ANSWERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the answers of all other nodes, and then for those of the last holders. A call over HTTPS has 25 s in all.
+const ANSWERS_TIMEOUT: Duration = Duration::from_secs(7);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time in which a newly connected peer has identified itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,7 +55,7 @@ pub(crate) enum HandoverError {
     #[error("the node is not being unbound")]
     NotLeaving,
     #[error(
-        "the machine does not list its films: it is unreachable, drained, loading its index, or older than version 0.4.0"
+        "the machine does not list its films: it is unreachable, drained, loading its index, older than version 0.4.0, or does not know that it is leaving"
     )]
     NoList,
     #[error(transparent)]
@@ -63,6 +67,18 @@ struct Film {
     stored: StoredFilm,
     /// Its registration, if that is active.
     registration: Option<Content<AccountId>>,
+}
+
+type Holders = HashMap<ContentId, Vec<PeerId>>;
+
+/// What is known of the copies of a film on the nodes that stay.
+#[derive(Clone, Copy, PartialEq)]
+enum OtherCopy {
+    /// Two of them have it, or the only one has verified it.
+    Safe,
+    BeingVerified,
+    /// The only one is too old to verify it, so its index counts.
+    Unverified,
 }
 
 /// What the check of a handover reads and asks. Cheap to clone.
@@ -82,21 +98,32 @@ pub(crate) async fn handover(
     peer: PeerId,
     after: Option<ContentId>,
 ) -> Result<HandoverPage, HandoverError> {
-    if !is_unbinding(node, peer) {
-        return Err(HandoverError::NotLeaving);
-    }
+    let best = node.client.headers().info().best_hash;
+    let is_leaving = |key: &_| storage::membership(&node.client, best, key) != Membership::Bound;
+    let key = key_of(&peer).filter(is_leaving).ok_or(HandoverError::NotLeaving)?;
     if !may_store(node, peer).await {
-        return Ok(HandoverPage::default());
+        return Ok(HandoverPage { unfinished: Some(0), ..HandoverPage::default() });
     }
 
     let page =
         timeout(TIMEOUT, list(node, peer, after)).await.map_err(|_| HandoverError::NoList)?;
-    let mut films = needed_films(node, page.films).await?;
-    let safe = kept_elsewhere(node, &films).await;
-    films.retain(|film| !safe.contains(&film.stored.id));
+    let films = needed_films(node, page.films).await?;
+    let copies = verify_last_copies(node, key, holders(node, peer, &films).await).await;
 
-    let next = page.next.map(|id| id.to_string());
-    Ok(HandoverPage { films: films.into_iter().map(describe).collect(), next })
+    let mut answer = HandoverPage {
+        next: page.next.map(|id| id.to_string()),
+        unfinished: page.unfinished,
+        ..HandoverPage::default()
+    };
+    for film in films {
+        match copies.get(&film.stored.id) {
+            Some(OtherCopy::Safe) => {}
+            Some(OtherCopy::Unverified) => answer.unverified += 1,
+            Some(OtherCopy::BeingVerified) => answer.films.push(describe(film, true)),
+            None => answer.films.push(describe(film, false)),
+        }
+    }
+    Ok(answer)
 }
 
 fn is_unbinding(node: &Handovers, peer: PeerId) -> bool {
@@ -164,22 +191,83 @@ async fn needed_films(node: &Handovers, stored: Vec<StoredFilm>) -> Result<Vec<F
     Ok(films.filter(|film| film.stored.is_published || film.registration.is_some()).collect())
 }
 
-/// The ids of those films that a staying node has whole.
-async fn kept_elsewhere(node: &Handovers, films: &[Film]) -> HashSet<ContentId> {
-    let asking = questions(node, films).into_iter().map(|(peer, films)| kept_at(node, peer, films));
+/// The staying nodes that say that they have each film whole. It stops asking once each film has two.
+async fn holders(node: &Handovers, leaving: PeerId, films: &[Film]) -> Holders {
+    let questions = questions(node, films).into_iter().filter(|(peer, _)| *peer != leaving);
+    let asking = questions.map(async |(peer, films)| (peer, kept_at(node, peer, films).await));
     let mut answers = stream::iter(Vec::from_iter(asking)).buffer_unordered(PARALLEL);
 
-    let mut safe = HashSet::new();
+    let mut holders = Holders::new();
     let collecting = async {
-        while films.iter().any(|film| !safe.contains(&film.stored.id))
-            && let Some(kept) = answers.next().await
+        while films.iter().any(|film| holders.get(&film.stored.id).is_none_or(|it| it.len() < 2))
+            && let Some((peer, kept)) = answers.next().await
         {
-            safe.extend(kept.unwrap_or_default());
+            for id in kept.unwrap_or_default() {
+                holders.entry(id).or_default().push(peer);
+            }
         }
     };
     // A film without an answer stays on the list.
     let _ = timeout(ANSWERS_TIMEOUT, collecting).await;
-    safe
+    holders
+}
+
+/// Has each node that becomes the last holder of films verify them. A film without an entry has no other copy.
+async fn verify_last_copies(
+    node: &Handovers,
+    leaving: [u8; 32],
+    holders: Holders,
+) -> HashMap<ContentId, OtherCopy> {
+    let mut copies = HashMap::new();
+    let mut last_copies = BTreeMap::<_, Vec<_>>::new();
+    for (id, peers) in holders {
+        if let [last] = peers[..] {
+            last_copies.entry(last).or_default().push(id);
+        }
+        copies
+            .insert(id, if peers.len() == 1 { OtherCopy::BeingVerified } else { OtherCopy::Safe });
+    }
+
+    let verifying = async {
+        // A short film is verified within the call.
+        for pause in [Duration::ZERO, RETRY_PAUSE] {
+            last_copies.retain(|_, ids| {
+                ids.retain(|id| copies.get(id) == Some(&OtherCopy::BeingVerified));
+                !ids.is_empty()
+            });
+            sleep(if last_copies.is_empty() { Duration::ZERO } else { pause }).await;
+
+            let asking = last_copies.iter().map(|(peer, ids)| verify_at(node, *peer, leaving, ids));
+            let mut answers = stream::iter(Vec::from_iter(asking)).buffer_unordered(PARALLEL);
+            while let Some(answer) = answers.next().await {
+                for (id, copy) in answer.unwrap_or_default() {
+                    copies.remove(&id);
+                    copies.extend(copy.map(|copy| (id, copy)));
+                }
+            }
+        }
+    };
+    let _ = timeout(VERIFY_TIMEOUT, verifying).await;
+    copies
+}
+
+/// What a last holder says of each of its copies; `None` for one that it lacks.
+async fn verify_at(
+    node: &Handovers,
+    peer: PeerId,
+    leaving: [u8; 32],
+    ids: &[ContentId],
+) -> Option<Vec<(ContentId, Option<OtherCopy>)>> {
+    let copy = |verification| match verification {
+        Verification::Missing => None,
+        Verification::Pending => Some(OtherCopy::BeingVerified),
+        Verification::Passed => Some(OtherCopy::Safe),
+    };
+    let copies = match node.contacts.of(peer)?.verify(leaving, ids).await? {
+        Verified::Each(verifications) => verifications.into_iter().map(copy).collect(),
+        Verified::TooOld => vec![Some(OtherCopy::Unverified); ids.len()],
+    };
+    Some(ids.iter().copied().zip(copies).collect())
 }
 
 /// The films that each staying node is asked about.
@@ -228,11 +316,12 @@ async fn kept_at(node: &Handovers, peer: PeerId, films: Vec<&Film>) -> Option<Ve
     Some(ids(&kept))
 }
 
-fn describe(Film { stored, registration }: Film) -> HandoverFilm {
+fn describe(Film { stored, registration }: Film, is_being_verified: bool) -> HandoverFilm {
     let title = registration.as_ref().filter(|_| !stored.is_published).map(|it| text(&it.title));
     HandoverFilm {
         content_id: stored.id.to_string(),
         title: title.unwrap_or(stored.name),
         is_registered: registration.is_some(),
+        is_being_verified,
     }
 }

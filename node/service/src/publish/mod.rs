@@ -40,6 +40,11 @@ pub(crate) enum Error {
         "the origin is not running: start the node with --super-node (if it was, the shard service is restarting; see the log)"
     )]
     NotRunning,
+    /// The node is being unbound.
+    #[error(
+        "this node is leaving its network, and takes no new films: publish on another one, or run `nsn-node relay stay` on this one"
+    )]
+    Leaving,
     /// The same file is being published.
     #[error("{0:?} is being published already")]
     Running(String),
@@ -124,6 +129,9 @@ impl Publisher {
         media_type: Option<String>,
     ) -> Result<PublishResult, Error> {
         let relay = self.relay.current().ok_or(Error::NotRunning)?;
+        if relay.is_leaving().await {
+            return Err(Error::Leaving);
+        }
         let path = self.inbox.find(name)?;
         let (sender, progress) = watch::channel(Progress::START);
         let job = self.jobs.add(name, progress)?;

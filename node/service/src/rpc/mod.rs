@@ -84,7 +84,15 @@ async fn if_loaded(
     is_loaded: fn(&Relay) -> bool,
 ) -> Result<Relay, ErrorObjectOwned> {
     let _ = timeout(START_WAIT, service.ready()).await;
-    Some(service).filter(is_loaded).ok_or_else(still_indexing)
+    if is_loaded(&service) {
+        return Ok(service);
+    }
+
+    let missing = "the node cannot read the disk of its films: `nsn-node doctor` says why";
+    Err(match service.is_origin_missing() {
+        true => ErrorObject::owned(code::SERVICE_DOWN, missing, None::<()>),
+        false => still_indexing(),
+    })
 }
 
 fn still_indexing() -> ErrorObjectOwned {

@@ -64,8 +64,8 @@ documented! {
         #[method(name = "network_v1_specification")]
         async fn specification(&self, offset: u32) -> RpcResult<SpecificationPiece>;
 
-        /// The films of the node `peer_id`, which is being unbound, of which no super-node or storage node that stays
-        /// has a whole copy. Repeat it with `next` as `after` until that is null. It asks those nodes, which takes up
+        /// The films of the node `peer_id`, which is leaving, of which no super-node or storage node that stays has a
+        /// whole copy, or whose last copy is still being verified. Repeat it with `next` as `after` until that is null. It asks those nodes, which takes up
         /// to 20 s, and fails if the leaving one does not list its films.
         #[method(name = "network_v1_handover")]
         async fn handover(&self, peer_id: String, after: Option<String>) -> RpcResult<HandoverPage>;

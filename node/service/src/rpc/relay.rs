@@ -14,7 +14,7 @@ use nsn_base::address::{ip_of, quic_addr};
 use nsn_overlay::extension::{Accounts, Document, ServiceSlot, documented, overlay_down};
 use nsn_p2p::peers;
 use nsn_primitives::{api::Relay, limits::Limits};
-use nsn_relay::{BlobId, DenyError, DenyStatus, gateway, traffic};
+use nsn_relay::{BlobId, ContentId, DenyError, DenyStatus, gateway, traffic};
 use sc_rpc_api::check_if_safe;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{bad_argument, failed, indexed_cache, page_limit, shard_service};
 use crate::{
+    catalogue::Catalogue,
     config::live::LiveSettings,
     region::{Finder, LocalRegion, find},
 };
@@ -52,6 +53,8 @@ pub struct Status {
     pub indexing: bool,
     /// Calls of `relay_v1_resume` since the node started. A program that waits for a drain ends if this rises.
     pub resumptions: u32,
+    /// Whether the node has seen its own unbinding, and so takes no new films until `relay_v1_stay`.
+    pub leaving: bool,
     /// Status of the shard service.
     #[serde(flatten)]
     pub service: nsn_relay::Status,
@@ -112,13 +115,25 @@ documented! {
         #[method(name = "relay_v1_pin", with_extensions)]
         async fn pin(&self, blob: String) -> RpcResult<()>;
 
-        /// Unpins a blob; false if it was not pinned. Unsafe.
+        /// Unpins a blob; false if it was not pinned. If pinned films have it, their other blobs stay
+        /// pinned one by one. Unsafe.
         #[method(name = "relay_v1_unpin", with_extensions)]
         async fn unpin(&self, blob: String) -> RpcResult<bool>;
 
+        /// Pins a film whose manifest is cached. Returns the ids of its blobs that are not cached yet:
+        /// each is pinned when a request has fetched it. Fails if the whole film exceeds the limit for
+        /// pinned blobs. Unsafe.
+        #[method(name = "relay_v1_pinFilm", with_extensions)]
+        async fn pin_film(&self, content_id: String) -> RpcResult<Vec<String>>;
+
+        /// Unpins a film, except for the shards of other pinned films; false if none of it was pinned.
+        /// Unsafe.
+        #[method(name = "relay_v1_unpinFilm", with_extensions)]
+        async fn unpin_film(&self, content_id: String) -> RpcResult<bool>;
+
         /// Removes a blob, or all blobs of a content, from the cache, even if they are pinned, and
-        /// withdraws their provider records; false if nothing was cached. The next request fetches
-        /// them again. Unsafe.
+        /// withdraws their provider records; false if nothing was cached. A content's shards stay if
+        /// another pinned film has them. The next request fetches the others again. Unsafe.
         #[method(name = "relay_v1_purge", with_extensions)]
         async fn purge(&self, blob: String) -> RpcResult<bool>;
 
@@ -150,6 +165,11 @@ documented! {
         /// `relay_v1_status` becomes `serving`. Fails while the month's traffic is used up. Unsafe.
         #[method(name = "relay_v1_resume", with_extensions)]
         async fn resume(&self) -> RpcResult<()>;
+
+        /// Lets a node that has seen its own unbinding take new films again; false if it was not
+        /// leaving. Unsafe.
+        #[method(name = "relay_v1_stay", with_extensions)]
+        async fn stay(&self) -> RpcResult<bool>;
     }
 }
 
@@ -163,6 +183,7 @@ pub(crate) struct Deps {
     pub(crate) settings: Arc<LiveSettings>,
     pub(crate) http: watch::Receiver<nsn_http::Status>,
     pub(crate) traffic: watch::Receiver<traffic::Status>,
+    pub(crate) catalogue: Catalogue,
 }
 
 /// Implements the methods.
@@ -247,7 +268,18 @@ impl RelayApiServer for RelayRpc {
         // After the region, so that the measurements include those that it was chosen by.
         let (denied, service) = (relay.deny_status(), relay.status());
         let resumptions = self.resumptions.load(Relaxed);
-        Ok(Status { listen_addrs, region, http, traffic, denied, indexing, resumptions, service })
+        let leaving = self.services.catalogue.is_leaving().await;
+        Ok(Status {
+            listen_addrs,
+            region,
+            http,
+            traffic,
+            denied,
+            indexing,
+            resumptions,
+            leaving,
+            service,
+        })
     }
 
     async fn limits(&self, ext: &Extensions) -> RpcResult<Limits> {
@@ -300,6 +332,25 @@ impl RelayApiServer for RelayRpc {
     async fn unpin(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {
         check_if_safe(ext)?;
         Ok(indexed_cache(&self.services.relay).await?.unpin(blob_id(&blob)?).await)
+    }
+
+    async fn pin_film(&self, ext: &Extensions, content_id: String) -> RpcResult<Vec<String>> {
+        check_if_safe(ext)?;
+        let id: ContentId = content_id.parse().map_err(bad_argument)?;
+        let missing = indexed_cache(&self.services.relay).await?.pin_film(id).await;
+        Ok(missing.map_err(failed)?.iter().map(ToString::to_string).collect())
+    }
+
+    async fn unpin_film(&self, ext: &Extensions, content_id: String) -> RpcResult<bool> {
+        check_if_safe(ext)?;
+        let id: ContentId = content_id.parse().map_err(bad_argument)?;
+        Ok(indexed_cache(&self.services.relay).await?.unpin_film(id).await)
+    }
+
+    async fn stay(&self, ext: &Extensions) -> RpcResult<bool> {
+        check_if_safe(ext)?;
+        let cleared = self.services.catalogue.stay().await;
+        cleared.map_err(|error| failed(format!("cannot save that the node stays: {error}")))
     }
 
     async fn purge(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {

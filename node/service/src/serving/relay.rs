@@ -73,7 +73,7 @@ impl Service {
             traffic_file,
             traffic,
         } = self;
-        let uploads = match uploads {
+        let uploaded_films = match &uploads {
             Some(uploads) => shutdown.run_until_cancelled(uploads.films()).await,
             None => None,
         };
@@ -97,10 +97,16 @@ impl Service {
                     metrics: metrics.clone(),
                     problems: problems.clone(),
                     region: region.clone(),
-                    uploads: uploads.clone(),
+                    uploads: uploaded_films.clone(),
                     misbehaviour,
                 },
             )?;
+            if let Some(uploads) = uploads.clone() {
+                relay.set_upload_counter(Box::new(move || {
+                    let uploads = Arc::clone(&uploads);
+                    Box::pin(async move { uploads.unfinished().await.ok() })
+                }));
+            }
             let running = async move { Box::pin(driver.run(token)).await.map_err(Into::into) };
             Ok((relay, with_fault(running, &mut fault)))
         };

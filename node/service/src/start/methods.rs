@@ -54,6 +54,7 @@ impl Shared {
                 settings: Arc::clone(&self.setup.settings),
                 http: self.http.subscribe(),
                 traffic: self.traffic.subscribe(),
+                catalogue: self.catalogue.clone(),
             }),
             content: content::Content::new(content::Deps {
                 relay: self.relay.clone(),

@@ -27,9 +27,11 @@ const LOOK_AHEAD: u64 = 128 * 1024;
 const FIRST_SHARDS_AHEAD: usize = 2;
 const MAX_SHARDS_AHEAD: usize = 64;
 
-/// Time that a response waits for its first shard before the headers are sent without it. A refusal
-/// within that time gets its proper status.
-const HEADER_WAIT: Duration = Duration::from_millis(100);
+/// Time without a source that accepts the request for the first shard, after which a response fails with a status.
+const SOURCE_WAIT: Duration = Duration::from_secs(15);
+
+/// Interval at which that time is counted. A refusal within the first one is final, so that a partner gets the viewer at once.
+const TICK: Duration = Duration::from_millis(100);
 
 /// Time without data after which a failed shard is not requested again. Most players do not resume a
 /// response that broke off, and it takes some seconds to reconnect after an outage.
@@ -122,6 +124,15 @@ impl Part {
     }
 }
 
+/// How a response has waited for its first byte.
+#[derive(Default)]
+struct FirstWait {
+    /// Time in which no source has accepted the request.
+    for_source: Duration,
+    /// Whether it was not refused at once, or from the queue of the fills.
+    is_slow: bool,
+}
+
 /// Reads ranges of a content, one shard after the other. Near the end of one, the next is looked up.
 pub(crate) struct ContentReader {
     film: Arc<Film>,
@@ -172,17 +183,47 @@ impl ContentReader {
         reader
     }
 
-    /// Waits until the headers are due. Returns where the first shard is read from, if it is found by then.
+    /// Waits for the first verified byte, after which the headers are due. Returns where it was read from; `None` if
+    /// the ranges are empty.
     pub(crate) async fn start(&mut self) -> Result<Option<ServedFrom>, ReadError> {
+        let began = Instant::now();
+        let mut wait = FirstWait::default();
+        let source = loop {
+            let error = match self.read_first(&mut wait).await {
+                Ok(source) => break source,
+                Err(error) => error,
+            };
+            let may_wait = wait.is_slow && wait.for_source < SOURCE_WAIT;
+            let is_upstream = matches!(&error, ReadError::Refused(it) if matches!(it.refusal, Refusal::UpstreamFailed | Refusal::UpstreamBusy));
+            let pause = self.retry(error, may_wait && began.elapsed() < MAX_OUTAGE).await?;
+            wait.for_source += if is_upstream { pause } else { Duration::ZERO };
+        };
         self.is_committed = true;
+        Ok(source)
+    }
+
+    /// One attempt at the first bytes.
+    async fn read_first(&mut self, wait: &mut FirstWait) -> Result<Option<ServedFrom>, ReadError> {
         let Some(first) = self.parts.front_mut() else { return Ok(None) };
-        loop {
-            match timeout(HEADER_WAIT, first.body()).await {
-                Ok(body) => return Ok(Some(body?.source())),
-                Err(_) if self.playback.is_queued() => {}
-                Err(_) => return Ok(None),
+        let source = loop {
+            if let Ok(body) = timeout(TICK, first.body()).await {
+                break body?.source();
             }
+            wait.is_slow |= !self.playback.is_queued();
+            wait.for_source +=
+                if self.playback.is_waiting_for_source() { TICK } else { Duration::ZERO };
+            if wait.for_source >= SOURCE_WAIT {
+                return Err(ReadError::Refused(self.client.refuse(Refusal::UpstreamFailed)));
+            }
+        };
+
+        // A blob in memory is verified, and a piece of it would keep it there for a client that accepts nothing.
+        if source != ServedFrom::Memory {
+            wait.is_slow = true;
+            self.pieces.extend(first.read().await?.into_iter().flatten());
+            self.look_ahead();
         }
+        Ok(Some(source))
     }
 
     /// The next bytes; `None` at the end of the ranges.
@@ -196,17 +237,22 @@ impl ContentReader {
             match part.read().await {
                 Ok(Some(pieces)) => self.pieces.extend(pieces),
                 Ok(None) => drop(self.parts.pop_front()),
-                Err(error) => self.retry(error, began).await?,
+                Err(error) => {
+                    self.retry(error, self.is_committed && began.elapsed() < MAX_OUTAGE).await?;
+                }
             }
-
-            if self.parts.len() <= 1 && self.parts.iter().all(|part| part.remaining() <= LOOK_AHEAD)
-            {
-                self.adapt_read_ahead();
-                self.look_up_next(Priority::Play);
-            }
+            self.look_ahead();
         }
         self.returned_at = Some(Instant::now());
         Ok(self.pieces.pop_front())
+    }
+
+    /// Looks the next shard up if the present one is near its end.
+    fn look_ahead(&mut self) {
+        if self.parts.len() <= 1 && self.parts.iter().all(|part| part.remaining() <= LOOK_AHEAD) {
+            self.adapt_read_ahead();
+            self.look_up_next(Priority::Play);
+        }
     }
 
     /// Whether [`Self::leave_memory`] may have something to free.
@@ -221,17 +267,16 @@ impl ContentReader {
         }
     }
 
-    /// Requests the rest of the failed first part again, or returns the error.
-    async fn retry(&mut self, error: ReadError, waiting_since: Instant) -> Result<(), ReadError> {
+    /// Requests the rest of the failed first part again after a pause, which it returns. Otherwise returns the error.
+    async fn retry(&mut self, error: ReadError, may_wait: bool) -> Result<Duration, ReadError> {
         let failed = self.parts.front().ok_or(ReadError::Internal)?;
         let request = failed.request;
-        let may_wait = self.is_committed && waiting_since.elapsed() < MAX_OUTAGE;
         let pause = failed.retry_pause(&error).filter(|_| may_wait).ok_or(error)?;
 
         self.parts.pop_front();
         sleep(pause).await;
         self.parts.push_front(self.look_up(request));
-        Ok(())
+        Ok(pause)
     }
 
     fn adapt_read_ahead(&mut self) {

@@ -177,7 +177,7 @@ impl Front {
         if !is_inline || query(request.uri(), "download").is_some() {
             let name = match part {
                 Some(name) => name.to_owned(),
-                None => self.file_name(&film).await,
+                None => self.file_name(&film, range.start == 0).await,
             };
             headers.insert(CONTENT_DISPOSITION, header(&media::disposition("attachment", &name))?);
             headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
@@ -214,10 +214,11 @@ impl Front {
         Ok(gateway.as_ref().is_some_and(|gateway| shards.iter().all(|id| gateway.holds(*id))))
     }
 
-    /// The name under which a content is saved: its title, or else the beginning of its id.
-    async fn file_name(&self, film: &Film) -> String {
+    /// The name under which a content is saved: its title, or else the beginning of its id. A client names its file
+    /// after the first response, so the chain is read only for one that `is_start`.
+    async fn file_name(&self, film: &Film, is_start: bool) -> String {
         let extension = extension_of(film.manifest.media_type()).map(|it| format!(".{it}"));
-        let entry = self.pages.cards.library.entry(film.id).await;
+        let entry = if is_start { self.pages.cards.library.entry(film.id).await } else { None };
         let entry = entry.filter(|entry| entry.len == film.manifest.total_len());
         let title = entry.map(|entry| entry.title);
         let id = || film.id.to_string().chars().take(12).collect();

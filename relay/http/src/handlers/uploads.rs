@@ -336,7 +336,7 @@ fn refusal(error: Error) -> Response<ResponseBody> {
     let status = match error {
         Error::Unauthorized => StatusCode::UNAUTHORIZED,
         Error::NotRegistered => StatusCode::PAYMENT_REQUIRED,
-        Error::Forbidden | Error::TooManyChanges => StatusCode::FORBIDDEN,
+        Error::Forbidden | Error::TooManyChanges | Error::Leaving => StatusCode::FORBIDDEN,
         Error::Denied => StatusCode::UNAVAILABLE_FOR_LEGAL_REASONS,
         Error::WrongShard(_) => {
             StatusCode::from_u16(CHECKSUM_MISMATCH).unwrap_or(StatusCode::BAD_REQUEST)

@@ -5,7 +5,7 @@ use nsn_relay::{
     Source,
     delay_proxy::{DelayProxy, LinkProfile},
 };
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MIB: usize = 1024 * 1024;
 
@@ -51,6 +51,31 @@ async fn response_outlasts_its_fills() {
 
     assert!(received == film);
     assert!(status(&relay).upstream_fetches > 4, "a fill has failed");
+    assert_eq!(status(&relay).broken_responses, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_waits_for_the_first_byte() {
+    let origin = Node::start().await;
+    let film = noise(8 * MIB);
+    let path = format!("/v1/content/{}", origin.publish("film.bin", &film).await);
+    let (relay, line) = relay_of(&origin).await;
+    body(relay.get(&path, &[("range", "bytes=0-1")]).await).await;
+
+    line.cut(true);
+    let began = Instant::now();
+    let refused = relay.get(&path, &[("range", "bytes=4194304-4194305")]).await;
+    assert_eq!(refused.status(), 502);
+    assert!((14..20).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+
+    let outage = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        line.cut(false);
+    };
+    let (response, ()) =
+        tokio::join!(relay.get(&path, &[("range", "bytes=6291456-6291457")]), outage);
+    assert_eq!(response.status(), 206);
+    assert_eq!(body(response).await, film[6 * MIB..][..2]);
     assert_eq!(status(&relay).broken_responses, 0);
 }
 

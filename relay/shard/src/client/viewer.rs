@@ -183,7 +183,7 @@ impl Viewer {
                     self.stalls.report(error.to_string(), retry::is_draining(&error));
                     sleep(wait).await;
                     // An alternative that did not answer may return before the configured service does.
-                    if self.may_return(&error) {
+                    if self.may_return(&error) && retry::is_unreachable(&error) {
                         asked.clear();
                     }
                 }
@@ -192,11 +192,11 @@ impl Viewer {
         }
     }
 
-    /// Whether the service went away only recently, so that it is tried again however often that
-    /// has failed.
+    /// Whether the service went away or became busy only recently, so that it is tried again however
+    /// often that has failed.
     fn may_return(&self, error: &ViewError) -> bool {
         self.config.tries > 1
-            && retry::is_unreachable(error)
+            && (retry::is_unreachable(error) || redirect::busy_for(error).is_some())
             && self.stalls.silence() < self.config.reconnect_for
     }
 

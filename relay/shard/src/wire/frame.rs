@@ -145,6 +145,8 @@ mod tests {
         check(Request::Kept { contents: vec![ContentId(id)] }, "0022 04 04 ID");
         check(Request::WasWhole { numbers: vec![7] }, "0006 09 04 07000000");
         check(Request::Stored { after: Some(ContentId(id)) }, "0022 10 01 ID");
+        let verify = Request::Verify { leaving: id.0, contents: vec![ContentId(id)] };
+        check(verify, "0042 11 ID 04 ID");
         check(Request::Barred { content: ContentId(id) }, "0021 0a ID");
         check(Request::Published { contents: vec![ContentId(id)] }, "0022 0b 04 ID");
         check(Request::Offer { content: ContentId(id) }, "0021 05 ID");

@@ -4,7 +4,7 @@ use super::{
     Code, ExchangeError, ExchangeTimeouts, MAX_HAS, Request, RequestTransport, send_request,
 };
 use crate::content::ContentId;
-use codec::{Decode, Encode};
+use codec::{Decode, Encode, Input};
 
 /// The answer to [`Request::Kept`] for a content that is stored whole.
 pub const WHOLE: u8 = u8::MAX;
@@ -16,12 +16,38 @@ pub const MAX_STORED: usize = 4 * MAX_HAS;
 const MAX_PAGE_LEN: u64 = 300 * MAX_STORED as u64;
 
 /// The answer to [`Request::Stored`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode)]
 pub struct StoredPage {
     /// At most [`MAX_STORED`].
     pub films: Vec<StoredFilm>,
     /// Where the next page begins; `None` at the end.
     pub next: Option<ContentId>,
+    /// Uploads, publications and streams that have begun and are not stored yet. `None` from a service before version
+    /// 0.5.0, whose page ends before this field, and which goes on taking films.
+    pub unfinished: Option<u32>,
+}
+
+impl Decode for StoredPage {
+    fn decode<I: Input>(input: &mut I) -> Result<Self, codec::Error> {
+        let (films, next) = Decode::decode(input)?;
+        let is_old = input.remaining_len()? == Some(0);
+        let unfinished = if is_old { None } else { Decode::decode(input)? };
+        Ok(Self { films, next, unfinished })
+    }
+}
+
+/// The answer to [`Request::Verify`] for one content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Verification {
+    /// The service has no whole copy that it serves.
+    #[codec(index = 0)]
+    Missing,
+    /// The check is queued or running.
+    #[codec(index = 1)]
+    Pending,
+    /// All blobs were read and are intact.
+    #[codec(index = 2)]
+    Passed,
 }
 
 /// A content in the origin of a node.
@@ -62,6 +88,22 @@ pub async fn kept(
     timeouts: ExchangeTimeouts,
 ) -> Result<Vec<u8>, ExchangeError> {
     ask(transport, contents, |contents| Request::Kept { contents }, timeouts).await
+}
+
+/// Has a service verify its copies for a leaving node; see [`Request::Verify`].
+///
+/// # Errors
+/// See [`ExchangeError`]. Services before version 0.5.0 refuse it as a bad request.
+pub async fn verify(
+    transport: &impl RequestTransport,
+    leaving: [u8; 32],
+    contents: &[ContentId],
+    timeouts: ExchangeTimeouts,
+) -> Result<Vec<Verification>, ExchangeError> {
+    let request = |contents| Request::Verify { leaving, contents };
+    let answers = ask(transport, contents, request, timeouts).await?;
+    let decode = |byte| Verification::decode(&mut &[byte][..]).unwrap_or(Verification::Missing);
+    Ok(answers.into_iter().map(decode).collect())
 }
 
 /// Whether a service has known each registration to have a whole copy; see [`Request::WasWhole`].
@@ -113,7 +155,7 @@ pub async fn is_published(
 async fn ask<T: Clone>(
     transport: &impl RequestTransport,
     items: &[T],
-    request: fn(Vec<T>) -> Request,
+    request: impl Fn(Vec<T>) -> Request,
     timeouts: ExchangeTimeouts,
 ) -> Result<Vec<u8>, ExchangeError> {
     let mut answers = Vec::with_capacity(items.len());

@@ -172,12 +172,21 @@ pub enum Request {
         /// Whether it is of the past. It is then sent last, and a relay that lacks it asks its parent.
         is_past: bool,
     },
-    /// Asks a node that is being unbound which contents it has stored whole. The body is a SCALE
+    /// Asks a node that is leaving which contents it has stored whole. The body is a SCALE
     /// [`StoredPage`](super::StoredPage).
     #[codec(index = 16)]
     Stored {
         /// `next` of the page before.
         after: Option<ContentId>,
+    },
+    /// Asks a node to verify its copies on the disk, because another node leaves. The body has one
+    /// [`Verification`](super::Verification) per id. At most [`MAX_HAS`] ids.
+    #[codec(index = 17)]
+    Verify {
+        /// Overlay key of the leaving node.
+        leaving: [u8; 32],
+        /// Ids of the contents.
+        contents: Vec<ContentId>,
     },
 }
 

@@ -72,7 +72,8 @@ pub use frame::{
 };
 pub use groups::{Groups, get_groups, get_groups_with_priority};
 pub use inventory::{
-    MAX_STORED, StoredFilm, StoredPage, WHOLE, is_published, kept, published, stored, was_whole,
+    MAX_STORED, StoredFilm, StoredPage, Verification, WHOLE, is_published, kept, published, stored,
+    verify, was_whole,
 };
 pub use message::{
     Busy, Encoding, MAX_HAS, Priority, Request, Response, ServedFrom, ServiceStatus,

@@ -32,7 +32,8 @@ impl Share {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn of(request: &Request) -> Self {
         match request {
-            Request::Barred { .. } | Request::WasWhole { .. } | Request::Stored { .. } => Self::IndexRead,
+            Request::Barred { .. } | Request::WasWhole { .. } | Request::Stored { .. }
+            | Request::Verify { .. } => Self::IndexRead,
             Request::Part { part, is_past: true, .. } => Self::Past(part.len),
             // The lookup applies the quotas of fills and memory.
             Request::Get { .. } | Request::GetAs { .. } | Request::Part { is_past: false, .. }

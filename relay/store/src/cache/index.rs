@@ -285,8 +285,25 @@ impl Index {
         Ok(())
     }
 
-    /// Restores a pin at startup. If the file is missing, the blob is pinned when it is cached
-    /// again. If the limit was lowered, surplus pins are dropped.
+    /// Whether a blob is pinned, or will be when it is cached.
+    pub(super) fn has_pin(&self, id: BlobId) -> bool {
+        self.pinned.peek(id).is_some() || self.lost_pins.contains(&id)
+    }
+
+    /// The number of such blobs.
+    pub(super) fn pin_count(&self) -> usize {
+        self.pinned.len() + self.lost_pins.len()
+    }
+
+    /// Whether all these blobs, each with its length, may be pinned together with the pinned ones.
+    pub(super) fn has_room_for_pins(&self, blobs: impl IntoIterator<Item = (BlobId, u32)>) -> bool {
+        let new = blobs.into_iter().filter(|(id, _)| self.pinned.peek(*id).is_none());
+        let bytes: u64 = new.map(|(_, len)| cost(len)).sum();
+        let max_bytes = self.bounds.pinned.min(self.bounds.capacity);
+        bytes == 0 || self.pinned.bytes().saturating_add(bytes) <= max_bytes
+    }
+
+    /// Pins a blob now, or else when it is cached. Beyond the limit, which may have been lowered, it does nothing.
     pub(super) fn restore_pin(&mut self, id: BlobId) {
         if self.pin(id) == Err(PinError::NotHeld) {
             self.lost_pins.insert(id);

@@ -35,6 +35,7 @@ mod config;
 #[cfg(test)]
 mod crash;
 mod explain;
+mod film_pins;
 mod hit;
 mod index;
 #[cfg(test)]
@@ -108,8 +109,8 @@ pub struct Cache {
     writers: Arc<Semaphore>,
     /// Whether the last write failed.
     failing: AtomicBool,
-    /// Serialises changes of the pins.
-    pins_lock: tokio::sync::Mutex<()>,
+    /// Its lock serialises all changes of the pins. It is taken after that of a blob, and before `index`.
+    film_pins: tokio::sync::Mutex<film_pins::FilmPins>,
     writes: PendingWrites,
     temporary: Mutex<temporary::TemporaryFiles>,
     /// Queue of blobs that are only in memory and requested repeatedly, for the runner.
@@ -185,7 +186,7 @@ impl Cache {
             loading: Mutex::default(),
             writers: Arc::new(Semaphore::new(config.writers.max(1))),
             failing: AtomicBool::new(false),
-            pins_lock: tokio::sync::Mutex::new(()),
+            film_pins: tokio::sync::Mutex::default(),
             writes: PendingWrites::default(),
             temporary: Mutex::default(),
             promotions,

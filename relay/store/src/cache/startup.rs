@@ -4,7 +4,9 @@
 //! cache is unknown meanwhile, so no blob is written or deleted.
 
 use super::{
-    AbsenceReason, Cache, Config, DISK_FAILED, Index, MAX_SCANNED, bounds_of, now,
+    AbsenceReason, Cache, Config, DISK_FAILED, Index, MAX_SCANNED, bounds_of,
+    film_pins::FilmPins,
+    now,
     segmented::Size,
     snapshot::{self, RestoredEntry, Snapshot},
 };
@@ -94,7 +96,7 @@ impl Cache {
         let mut found = Vec::new();
         self.files.scan(known, |files| found.extend(files)).await?;
 
-        let pins = self.pinned().await;
+        let (pins, films) = self.pinned().await;
         let config = self.resized.borrow().clone();
         let build =
             move || LoadedIndex::new(&config, &snapshot::order(found, &snapshot, &pins), &pins);
@@ -107,11 +109,13 @@ impl Cache {
             );
         }
 
-        let _guard = self.pins_lock.lock().await;
-        if let Some(pins) = self.install(loaded) {
+        let mut film_pins = self.film_pins.lock().await;
+        *film_pins = films;
+        if self.install(loaded, &film_pins) {
             // A failed write is counted; the pins return with the next restart.
-            let _ = self.write_pins(pins).await;
+            let _ = self.save_pins(None).await;
         }
+        drop(film_pins);
         self.files.set_indexing(false);
 
         let status = self.status();
@@ -119,12 +123,13 @@ impl Cache {
         Ok(())
     }
 
-    /// Puts the complete index into use, without the blobs that were purged meanwhile. Returns the pins if that has
-    /// changed them.
+    /// Puts the complete index into use, without the blobs that were purged meanwhile. Returns whether that has
+    /// changed the pins.
     fn install(
         &self,
         LoadedIndex { index: complete, mut surplus }: LoadedIndex,
-    ) -> Option<Vec<BlobId>> {
+        films: &FilmPins,
+    ) -> bool {
         let mut index = lock(&self.index);
         *index = complete;
 
@@ -135,12 +140,15 @@ impl Cache {
                 index.release(len);
                 surplus.push(id);
             }
+            if films.contains(id) {
+                index.restore_pin(id);
+            }
         }
 
         *lock(&self.surplus) = surplus;
         self.publish_size(&index);
         let _ = self.indexed.set(());
-        has_unpinned.then(|| index.pins())
+        has_unpinned
     }
 
     /// Whether the index is complete.

@@ -546,5 +546,5 @@ async fn cache_serves_before_it_is_indexed_and_changes_nothing() {
     cache.load_index().await.unwrap();
     cache.evict_surplus().await;
     assert_eq!((on_disk(&cache), cache.status().entries), (2000, 2));
-    assert!(cache.serves(blob(2)).await && cache.pinned().await.is_empty());
+    assert!(cache.serves(blob(2)).await && cache.pinned().await.0.is_empty());
 }

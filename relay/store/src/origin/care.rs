@@ -125,9 +125,13 @@ impl Origin {
 
     /// Verifies a stored blob on the disk. Returns whether it is lost now.
     pub async fn check_blob(&self, id: BlobId) -> bool {
+        self.len_of(id).is_some() && !self.is_intact(id).await && self.len_of(id).is_none()
+    }
+
+    /// Like [`Self::check_blob`], but returns whether all its bytes were read and are right.
+    pub async fn is_intact(&self, id: BlobId) -> bool {
         let Some(len) = self.len_of(id) else { return false };
-        let verified = self.mark_lost(id, self.files.verify(id, len).await);
-        !matches!(verified, Ok(Some(()))) && self.len_of(id).is_none()
+        matches!(self.mark_lost(id, self.files.verify(id, len).await), Ok(Some(())))
     }
 
     /// Verifies the stored shards of a content.

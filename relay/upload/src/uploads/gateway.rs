@@ -39,6 +39,11 @@ pub trait Catalogue: Send + Sync + 'static {
     /// The storage nodes of a content in the order of responsibility; none if they are not known now.
     fn storage_nodes(&self, id: ContentId) -> BoxFuture<'_, Vec<Recipient>>;
 
+    /// Whether the node leaves the network, and so begins no upload.
+    fn is_leaving(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     /// An account's address in the form of [`Registration::publisher`]; `None` if it is invalid.
     fn normalize(&self, address: &str) -> Option<String>;
 }

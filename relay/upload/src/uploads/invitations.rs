@@ -27,6 +27,7 @@ impl Uploads {
     /// its earlier token stops working.
     pub async fn invite(&self, name: &str, room: u64, days: u32) -> Result<String, Error> {
         check_name(name)?;
+        self.check_staying().await?;
         if room == 0 {
             return Err(Error::Invalid("the quota is 0 bytes: choose a size such as 20GiB".into()));
         }

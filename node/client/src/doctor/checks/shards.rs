@@ -8,7 +8,7 @@ use crate::{
         query::RpcAnswer,
         report::{Finding, Verdict},
     },
-    rpc::answers::{Relay, Shards},
+    rpc::answers::{Denied, Relay, Shards},
     text::count,
 };
 
@@ -33,6 +33,8 @@ pub(super) fn findings(
     };
     let mut findings = vec![service(shards)];
     findings.extend(shards.indexing.then(index));
+    findings.extend(shards.leaving.then(leaving));
+    findings.extend(shards.denied.as_ref().and_then(unknown_shards));
     findings.extend(address(shards, node));
     if let Some(relay) = &shards.relay {
         findings.push(cache(relay));
@@ -82,6 +84,22 @@ fn service(shards: &Shards) -> Finding {
         "contents": shards.origin.as_ref().map(|origin| origin.contents),
         "origin_bytes": shards.origin.as_ref().map(|origin| origin.bytes),
     }))
+}
+
+fn leaving() -> Finding {
+    let says = "This node is leaving its network, and takes no new films.";
+    Finding::new("leaving", Verdict::Warning, says).advise(
+        "switch it off when `nsn-node network remove` allows it, or run `nsn-node relay stay` to keep using it",
+    )
+}
+
+fn unknown_shards(denied: &Denied) -> Option<Finding> {
+    let says = format!(
+        "The shards of {} are unknown, since no node has given the manifest. The ids are refused, but another film with the same bytes is not.",
+        count(denied.unknown_shards, "denied content")
+    );
+    let finding = Finding::new("denied_shards", Verdict::Note, says);
+    (denied.unknown_shards > 0).then(|| finding.facts(json!({ "unknown": denied.unknown_shards })))
 }
 
 fn index() -> Finding {
