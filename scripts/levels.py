@@ -287,7 +287,7 @@ FULL = Level(
         Step("HLS and recordings", "scripts/live.sh hls && scripts/live.sh recordings", LIVE, "--web"),
         Step("live qualities", "scripts/live.sh conversion && scripts/live.sh qualities", LIVE, "--web", alone=True),
         Step("qualities in other players", "scripts/live.sh variants", LIVE, "--web", alone=True),
-        Step("rewinding", "scripts/live.sh past && scripts/live.sh rewind", LIVE, "--web"),
+        Step("rewinding", "for part in past denied rewind; do scripts/live.sh $part || exit; done", LIVE, "--web"),
         Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md docs/live-server.md", "--web"),
         Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),
         Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),

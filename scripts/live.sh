@@ -12,6 +12,7 @@
 #   scripts/live.sh variants           HLS players, VLC and mpv get the qualities and the past
 #   scripts/live.sh rewind             page and element rewind, pause, and go on in the film
 #   scripts/live.sh past               relays fetch, verify and withhold old parts
+#   scripts/live.sh denied             a denied recording does not play under its live addresses
 #   scripts/live.sh relay-line         the qualities at a relay behind a lossy or slow line
 #   scripts/live.sh versions           each program of version 0.2.0 among new ones (needs NSN_RELEASED)
 #   scripts/live.sh compatibility      VLC, mpv, HLS libraries and the released element play a stream and its recording
@@ -50,7 +51,7 @@ browsers=chromium
 programs=(--web)
 case "${1:-}" in
     "" | shows | hls | playback | recordings | compatibility | viewers | recording-start) ;;
-    conversion | qualities | variants | rewind | past | relay-line | versions | rewind-start) ;;
+    conversion | qualities | variants | rewind | past | denied | relay-line | versions | rewind-start) ;;
     short) programs=(--chromium) ;;
     delay)
         programs+=(--browsers)

@@ -8,7 +8,7 @@ use std::{
 use sp_keyring::Sr25519Keyring::Alice;
 
 use super::{takedown::wait_status, *};
-use crate::harness::{has_clients, publish};
+use crate::harness::{curl, files, has_clients, publish};
 
 const MAY_GO: &str = "and its machine can be switched off";
 
@@ -60,14 +60,78 @@ async fn super_node_is_needed_until_a_staying_one_has_its_films() {
     assert!(said.contains("Wedding") && !said.contains(MAY_GO), "a cache counts: {said}");
 
     publish(&new, &film.file).await;
-    let said = network.say(Bob, &remove_old).await;
-    assert!(said.contains(MAY_GO), "{said}");
+    let may_go = async || network.say(Bob, &remove_old).await.contains(MAY_GO).then_some(());
+    until(TIMEOUT, "the verification of the other copy", may_go).await;
 
     let second = network.sign(Dave, &remove_new).await.unwrap();
     assert_eq!(second["only_copies"][0]["content_id"], film.id, "a leaving node counts: {second}");
 
     stdout(old.run(&["relay", "drain"]).await);
     let said = network.say(Bob, &remove_old).await;
+    assert!(said.contains("cannot know") && !said.contains(MAY_GO), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn permission_to_switch_off_stays_true() {
+    if !has_clients() {
+        return;
+    }
+    let network = Network::new().await;
+    let roles = ["--super-node", "--rpc-methods=unsafe"];
+    let setup = network.setup("old", &roles).with_settings("http.upload.room = '1GiB'");
+    let old = start(setup.clone()).await;
+    let new = start(network.setup("new", &roles)).await;
+    let (remove, _) = tokio::join!(network.enrol(&old, Bob), network.enrol(&new, Dave));
+    let film = old.publish_film("film.bin", 3_000_000).await;
+    publish(&new, &film.file).await;
+    let invited = old.call("upload_v1_invite", rpc_params!["anna", 1 << 20, 1]).await;
+    let token = invited["token"].as_str().unwrap();
+    let begun = old.begin_upload(token, 4).await;
+
+    // The index of the staying node still counts a deleted shard.
+    let shards = new.base.join("shards");
+    let is_full = |file: &PathBuf| file.metadata().unwrap().len() == 1 << 20;
+    let lost = files(&shards).iter().map(|name| shards.join(name)).find(is_full).unwrap();
+    fs::remove_file(&lost).unwrap();
+    let is_verified = async || {
+        let answer = network.sign(Bob, &remove).await.unwrap();
+        assert_eq!(answer["needed"], true, "an upload has begun");
+        (answer["only_copies"] == json!([])).then_some(())
+    };
+    until(TIMEOUT, "the verification", is_verified).await;
+    assert!(lost.exists(), "the last copy counts before its repair");
+
+    let is_leaving = async |node: &Node| {
+        let options = ["--oauth2-bearer", token, "-T", film.file.to_str().unwrap()];
+        let upload = curl(&node.url("/v1/uploads/").await, &options).await;
+        assert!(upload.status == 403 && upload.text().contains("leaving"), "{}", upload.text());
+        node.refuses("upload_v1_invite", rpc_params!["ben", 1 << 20, 1], "leaving").await;
+        let published = node.run(&["content", "publish", film.file.to_str().unwrap()]).await;
+        assert!(outcome(published).unwrap_err().contains("relay stay"));
+        assert!(node.doctor_warns("leaving").await);
+    };
+    is_leaving(&old).await;
+    old.continue_upload(&begun, 0, "text").await;
+    assert_eq!(old.uploaded_text(&begun).await, "text");
+    let late = network.sign(Bob, &remove).await.unwrap()["only_copies"][0]["content_id"].take();
+    stdout(old.run(&["content", "remove", late.as_str().unwrap()]).await);
+    let said = network.say(Bob, &remove).await;
+    assert!(said.contains(MAY_GO) && !said.contains("warning"), "{said}");
+
+    // During a reboot, nothing is known.
+    let peer = old.peer_id().await;
+    old.sigkill();
+    let is_lost = |it: &Value| it["peer_id"] == peer && it["state"] == "unreachable";
+    let shows_loss = |status: &Value| status["nodes"].as_array().unwrap().iter().any(is_lost);
+    network.validator.query_until("network_v1_status", shows_loss).await;
+    let answer = network.sign(Bob, &remove).await.unwrap();
+    assert_eq!((&answer["needed"], &answer["only_copies"]), (&json!(true), &Value::Null));
+
+    let old = start(setup).await;
+    is_leaving(&old).await;
+    assert!(stdout(old.run(&["relay", "stay"]).await).contains("takes new films"));
+    old.publish_film("later.bin", 1_000).await;
+    let said = network.say(Bob, &remove).await;
     assert!(said.contains("cannot know") && !said.contains(MAY_GO), "{said}");
 }
 

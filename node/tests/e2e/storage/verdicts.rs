@@ -381,7 +381,14 @@ impl<'a> Visit<'a> {
         self.expect(&row.film, "Has", has[0] == 1, status == 200);
 
         let kept = wire::kept(&self.link, &ids, TIMEOUTS).await.unwrap();
-        self.expect(&row.neighbour, "Kept", kept[1] == wire::WHOLE, !self.is_relay());
+        // The storage node refuses the shard that these share with their neighbours, also to other nodes.
+        let is_refused = matches!(row.reason, Reason::DeniedId | Reason::EarlierOfDenied);
+        self.expect(
+            &row.neighbour,
+            "Kept",
+            kept[1] == wire::WHOLE,
+            !self.is_relay() && !is_refused,
+        );
         if status == 451 {
             self.expect(&row.film, "Kept", kept[0], 0);
             let shard = shard_ids(&row.film)[1].parse().unwrap();
