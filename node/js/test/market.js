@@ -17,6 +17,9 @@ const MARKET = join(import.meta.dirname, '../../../docs/examples/market');
 const TASKS = 10;
 const CUT_MS = 30_000;
 
+/** Time in which the copier takes an answer for its own copy. */
+const ECHO_MS = 3000;
+
 /** The rate limit of a bound node. */
 const MESSAGES_A_SECOND = 320;
 
@@ -36,12 +39,12 @@ after(() => {
 
 const program = (name, node, file, ...args) => start(name, 'node', [join(MARKET, file), ...args], { env: { ...process.env, NODE: node.ws } });
 
-/** Repeats the answers of the others as its own. */
+/** Repeats the answers of the others as its own, also when they answer again because the board could not fetch a result. */
 async function copy() {
-    const copied = new Set();
+    const copiedAt = new Map();
     for await (const { text } of client.follow('tasks', { prefix: 'market/' })) {
-        if (!/"(commit|reveal)"/.test(text) || copied.has(text)) continue;
-        copied.add(text);
+        if (!/"(commit|reveal)"/.test(text) || Date.now() - (copiedAt.get(text) ?? 0) < ECHO_MS) continue;
+        copiedAt.set(text, Date.now());
         await client.publish('tasks', text);
     }
 }

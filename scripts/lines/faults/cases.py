@@ -6,7 +6,7 @@ from functools import partial
 
 from results import Case
 
-from faults import losses, membership, schedule, shared_root, sources, upgrade
+from faults import leaving, losses, membership, schedule, shared_root, sources, upgrade
 
 # Number of seeds that `faults.new` draws.
 NEW_SEEDS = 10
@@ -25,6 +25,7 @@ NAMED: dict[str, Case] = {
     "faults.last_copy": sources.last_copy,
     "faults.cut_off": sources.cut_off,
     "faults.prefetch": sources.prefetch,
+    "faults.leaving": leaving.run,
     "faults.losses": losses.losses,
     # Schedules that seeds have found.
     "faults.empty_voter": partial(schedule.run, "destroy:1+wipe:3"),

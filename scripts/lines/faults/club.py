@@ -136,9 +136,10 @@ class Club:
         printed = self.run(f"nsn-node network remove {machine.peer_id()} {keys} --rpc {other.url} --json")
         return json.loads(printed.splitlines()[-1])
 
-    def switch_off_when_allowed(self, machine: Machine) -> None:
-        """Ends a leaving machine as soon as `network remove` allows it, and checks that others have its blobs."""
+    def switch_off_when_allowed(self, machine: Machine, linger: Callable[[], None] = lambda: None) -> None:
+        """Runs `linger` once `network remove` allows it, ends the machine, and checks that others have its blobs."""
         self.wait("the end of the handover", lambda: not self.remove(machine)["needed"])
+        linger()
         self.destroy(machine)
 
         kept = set().union(*(it.blobs("shards") for it in self.members))

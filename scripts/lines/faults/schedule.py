@@ -3,10 +3,9 @@
 import random
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from network import Lab, require
 from results import Result
@@ -14,6 +13,7 @@ from results import Result
 from faults.club import Club
 from faults.films import Films
 from faults.kinds import KINDS, Kind, take_snapshot
+from faults.leaving import leaving_uploads
 from faults.machine import Machine
 from faults.reports import Comparison, read_blobs
 
@@ -128,30 +128,6 @@ def live_through(club: Club, films: Films, faults: dict[Fault, Machine]) -> None
     Comparison(films).wait()
 
 
-@contextmanager
-def leaving_uploads(club: Club, films: Films) -> Iterator[None]:
-    """A machine has the only copy of an upload, and is leaving meanwhile. Afterwards the film is registered."""
-    relay = next(it for it in club.members if it.is_relay)
-    machine = club.join("uploads", "--region eu --uploads 1GiB", relay)
-    film = films.upload(machine, SHARDS)
-    club.wait("the upload in a cache", lambda: club.run(f"curl -fso /dev/null {relay.url}/v1/content/{film}; echo ok"))
-
-    def names_the_film() -> bool:
-        answer = club.remove(machine)
-        # Not `require`, since the wait would try again.
-        assert answer["needed"], f"{machine} may be switched off with the only copy of {film}"
-        return [it["content_id"] for it in answer["only_copies"] or []] == [film.id]
-
-    club.wait("the name of the upload", names_the_film)
-    yield
-    club.wait("the name of the upload", names_the_film)
-
-    require(films.send(film.data, 2, club.members[0]) == film.id, "the registered upload has another id")
-    club.switch_off_when_allowed(machine)
-    films.all.append(replace(film, copies=2))
-    club.wait("all films at all relays", films.play_all)
-
-
 def run(schedule: str, lab: Lab) -> list[Result]:
     rounds = parse(schedule)
     club = Club(lab, grace=GRACE)
@@ -169,7 +145,7 @@ def run(schedule: str, lab: Lab) -> list[Result]:
                 for relay in (it for it in club.members if it.is_relay):
                     films.play(film, relay)
 
-            with leaving_uploads(club, films) if faults is rounds[-1] else nullcontext():
+            with leaving_uploads(club, films, random.Random(schedule)) if faults is rounds[-1] else nullcontext():
                 live_through(club, films, {fault: servers[fault.server] for fault in faults})
             servers |= {fault.server: club.members[-1] for fault in faults if fault.kind.is_for_good}
 
