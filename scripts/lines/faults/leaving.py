@@ -91,7 +91,12 @@ def leaving_uploads(club: Club, films: Films, chance: random.Random) -> Iterator
     club.switch_off_when_allowed(machine, linger)
     films.all.append(replace(registered, copies=2))
     club.wait("all films at all relays", films.play_all)
-    club.wait("the moved film", lambda: films.play(moved, relay) or True)
+
+    def plays() -> bool:
+        films.play(moved, relay)
+        return True
+
+    club.wait("the moved film", plays)
 
 
 def run(lab: Lab) -> list[Result]:
