@@ -3,6 +3,7 @@
 use crate::{
     Catalogue, CatalogueError, CatalogueIndex, CatalogueView, ContentId, ContentState, LocalNode,
     Manifest, RegisteredContent, Source, Takedowns,
+    catalogue::Channel,
     placement::{Node, Placement},
     sync::lock,
 };
@@ -42,6 +43,7 @@ struct State {
     /// Storage nodes, and whether contents are assigned to them.
     nodes: Vec<(Node, PeerId, bool)>,
     addresses: HashMap<PeerId, SocketAddr>,
+    channels: Vec<Channel>,
     revision: u32,
     is_unreadable: bool,
     lacks_finality: bool,
@@ -145,6 +147,10 @@ impl Chain {
         number
     }
 
+    pub(super) fn add_channel(&self, channel: Channel) {
+        lock(&self.0).channels.push(channel);
+    }
+
     /// Makes all further calls fail, or succeed again.
     pub(super) fn set_unreadable(&self, is_unreadable: bool) {
         lock(&self.0).is_unreadable = is_unreadable;
@@ -240,7 +246,14 @@ impl Catalogue for SeenBy {
     }
 
     fn parse_account(&self, address: &str) -> Option<[u8; 32]> {
-        key_of(address)
+        let state = lock(&self.chain.0);
+        let channel = state.channels.iter().find(|it| it.address == address);
+        channel.map(|it| it.account).or_else(|| key_of(address))
+    }
+
+    fn channel(&self, account: [u8; 32]) -> BoxFuture<'_, Result<Option<Channel>, CatalogueError>> {
+        let state = lock(&self.chain.0);
+        Box::pin(ready(Ok(state.channels.iter().find(|it| it.account == account).cloned())))
     }
 }
 

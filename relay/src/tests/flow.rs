@@ -395,6 +395,18 @@ async fn viewer_follows_the_redirect_of_a_busy_relay() {
     assert_eq!((busy.requests(), other.requests()), (1, 2));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn viewer_waits_for_a_busy_relay_beyond_its_tries() {
+    let (id, bytes) = blob(1000, 1801);
+    let busy = ScriptedServer::of(&[(id, bytes.clone())], |get, reply| match get.nth {
+        0..3 => Reply::busy(10, vec![]),
+        _ => reply,
+    });
+    let config = ViewerConfig { tries: 2, ..without_retries() };
+    let viewer = Viewer::connect(busy.address(), None, config).await.unwrap();
+    assert_eq!(viewer.fetch(id).await.unwrap().0, bytes);
+}
+
 /// Fetches a blob whose first response is changed by `change` and reset after `groups` groups. Returns the
 /// requested ranges. The reset waits until the viewer has read these groups, since it discards unread data.
 async fn fetch_after_reset(

@@ -1,9 +1,13 @@
 //! What relays and super-nodes keep, tested through the service.
 
-use super::world::{Node, Role, config, noise, origin_and_relay, raw, read_blob, shards_of, until};
+use super::{
+    gateway::{ADDR, gateway, get, read},
+    world::{Node, Role, config, noise, origin_and_relay, raw, read_blob, shards_of, until},
+};
 use crate::{
-    BlobId,
+    BlobId, Refusal,
     cache::{AbsenceReason, AdmitReason, PinError, Tier},
+    gateway::Playback,
     store::Step,
     wire::{Code, ExchangeError, ServedFrom},
 };
@@ -156,6 +160,27 @@ async fn damaged_shard_is_fetched_from_another_node() {
     assert_eq!(viewer.fetch(id).await.unwrap().0, good);
     until(|| origin.relay.contents()[0].damaged_shards == 0).await;
     assert!(origin.path().join("shards/quarantine").join(id.to_string()).exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn player_waits_for_the_repair_of_a_shard() {
+    let origin = Node::start(Role::Origin, config()).await;
+    let other = Node::start(Role::Origin, config()).await;
+    origin.directory.add_everywhere(other.source());
+    let bytes = noise(50_000, 68);
+    let copied = origin.publish_shard(&bytes).await;
+    other.publish(&bytes).await;
+    let only = origin.publish_shard(&noise(50_000, 69)).await;
+    let client = gateway(&origin).connect(ADDR).unwrap();
+    let playback = Playback::default();
+
+    damage(&origin.file("shards", copied));
+    let body = client.get_part(get(copied, None), &playback).await.unwrap();
+    assert!(read(body).await.unwrap() == bytes);
+
+    damage(&origin.file("shards", only));
+    let refused = client.get_part(get(only, None), &playback).await.err().unwrap();
+    assert_eq!(refused.refusal, Refusal::UpstreamFailed);
 }
 
 #[tokio::test(flavor = "multi_thread")]

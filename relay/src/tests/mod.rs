@@ -23,6 +23,7 @@ mod overlay;
 mod pins;
 mod prefetching;
 mod probing;
+mod recordings;
 mod regions;
 mod removals;
 mod scripted;

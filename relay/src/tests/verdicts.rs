@@ -1,15 +1,18 @@
-//! After random publications, registrations, orders and pins, two relays serve and pin what a simple model says.
+//! After random publications, registrations, orders and pins, two relays serve and pin what a simple model says, and a
+//! super-node counts the copies that it says.
 //!
 //! `NSN_SEED=7 NSN_SEEDS=100` runs other histories.
 
 use super::{
     chain::{ACCOUNTS, Chain},
+    recordings::Recording,
     world::{Node, Options, Role, config, noise},
 };
 use crate::{
     BlobId, Config, ContentState, Manifest, Phase, Takedowns,
     gateway::GatewayRequest,
-    wire::{Encoding, Priority},
+    live::live_id,
+    wire::{Encoding, Priority, WHOLE},
 };
 use rand::{prelude::*, rngs::StdRng};
 use std::{
@@ -25,6 +28,9 @@ const SHARD_LEN: usize = 64 * 1024;
 
 /// The shards of each film. The last one is its own.
 const FILMS: [&[u64]; 5] = [&[0, 10], &[0, 11], &[0, 1, 12], &[1, 13], &[14]];
+
+/// The films that are recordings of live streams: one that shares a shard, and one that shares none.
+const RECORDINGS: [usize; 2] = [1, 4];
 
 const STEPS: usize = 50;
 
@@ -42,6 +48,7 @@ enum Step {
     Unpin(usize),
     Purge(usize),
     Restart { is_drained: bool },
+    RestartKeeper,
 }
 
 struct Registration {
@@ -60,6 +67,10 @@ struct Model {
     barred: BTreeSet<usize>,
     spared: BTreeSet<usize>,
     pinned: BTreeSet<usize>,
+}
+
+fn films_with(shard: u64) -> impl Iterator<Item = usize> {
+    (0..FILMS.len()).filter(move |film| FILMS[*film].contains(&shard))
 }
 
 fn switch(set: &mut BTreeSet<usize>, item: usize) {
@@ -86,19 +97,27 @@ impl Model {
         self.registrations.iter().position(is_denied)
     }
 
-    /// Whether a shard stops a film. `counts_gone`: whether a film that is gone protects its shards.
-    fn is_blocked(&self, film: usize, shard: u64, counts_gone: bool) -> bool {
-        let films = || (0..FILMS.len()).filter(|other| FILMS[*other].contains(&shard));
+    /// Whether the deny list reaches a shard. `counts_gone`: whether a film that is not served protects its shards.
+    fn is_denied(&self, shard: u64, counts_gone: bool) -> bool {
         let is_unserved =
             |it| self.is_gone(it) || self.denied.contains(&it) || self.barred.contains(&it);
-        let protecting = films().filter(|it| counts_gone || !is_unserved(*it));
+        let protecting = films_with(shard).filter(|it| counts_gone || !is_unserved(*it));
         let first = protecting.filter_map(|it| self.latest(it)).min().unwrap_or(usize::MAX);
 
-        films().any(|other| {
-            self.denied.contains(&other)
-                || self.denied_since(other).is_some_and(|since| since <= first)
-                || (self.barred.contains(&other) && !self.spared.contains(&film))
+        films_with(shard).any(|it| {
+            self.denied.contains(&it) || self.denied_since(it).is_some_and(|since| since <= first)
         })
+    }
+
+    /// Whether a shard stops a film at a relay.
+    fn is_blocked(&self, film: usize, shard: u64, counts_gone: bool) -> bool {
+        let is_barred = films_with(shard).any(|it| self.barred.contains(&it));
+        self.is_denied(shard, counts_gone) || (is_barred && !self.spared.contains(&film))
+    }
+
+    /// Whether the keeper's copy counts. It knows all films, and follows only the deny list.
+    fn is_counted(&self, film: usize) -> bool {
+        !FILMS[film].iter().any(|shard| self.is_denied(*shard, true))
     }
 
     /// Whether a film plays; `None` if that depends on whether the relay still knows a film that it does not serve.
@@ -139,6 +158,7 @@ impl Model {
             Step::Unpin(pinned),
             Step::Purge(film),
             Step::Restart { is_drained: chance.random() },
+            Step::RestartKeeper,
         ];
 
         if self.plays(film) == Some(true) {
@@ -165,8 +185,11 @@ struct World {
     origin: Node,
     /// A relay that knows of no order or removal, and has all films in its cache.
     outsider: Node,
+    /// A super-node with a copy of each film, which the relays do not know. `None` while it restarts.
+    keeper: Option<Node>,
     relays: Vec<Node>,
     films: Vec<Manifest>,
+    recordings: [Recording; RECORDINGS.len()],
     model: Model,
 }
 
@@ -206,22 +229,44 @@ impl World {
             assert_eq!(plays(&outsider, &films[film]).await, Some(true));
         }
 
-        let model = Model::default();
-        let mut world = Self { dir, chain, origin, outsider, relays: Vec::new(), films, model };
+        let recordings = RECORDINGS.map(|film| Recording::new(&chain, films[film].id()));
+        let mut world = Self {
+            dir,
+            chain,
+            origin,
+            outsider,
+            keeper: None,
+            relays: Vec::new(),
+            films,
+            recordings,
+            model: Model::default(),
+        };
         world.write_deny_list();
+
+        let keeper = world.start(&world.dir.path().join("keeper"), Role::Origin).await;
+        for film in 0..FILMS.len() {
+            keeper.publish(&bytes_of(film)).await;
+        }
+        world.keeper = Some(keeper);
         for name in ["first", "second"] {
             world.start_relay(&world.dir.path().join(name)).await;
         }
         world
     }
 
-    async fn start_relay(&mut self, folder: &Path) {
+    async fn start(&self, folder: &Path, role: Role) -> Node {
         let deny_list = Some(self.dir.path().join("denied.txt"));
         let removals_file = Some(folder.join("removals.json"));
         let settings = Config { deny_list, removals_file, ..config() };
         let options = Options { chain: Some(&self.chain), ..Options::default() };
+        Node::start_at_with(folder, role, settings, options).await
+    }
 
-        let relay = Node::start_at_with(folder, Role::Relay, settings, options).await;
+    async fn start_relay(&mut self, folder: &Path) {
+        let relay = self.start(folder, Role::Relay).await;
+        for Recording { channel, parent } in &self.recordings {
+            relay.directory.add(live_id(&channel.account), parent.source.clone());
+        }
         relay.directory.add_everywhere(self.origin.source());
         relay.directory.add_everywhere(self.outsider.source());
         self.relays.push(relay);
@@ -279,6 +324,12 @@ impl World {
                 let folder = relay.path().to_owned();
                 relay.stop().await.unwrap();
                 self.start_relay(&folder).await;
+            }
+            Step::RestartKeeper => {
+                let keeper = self.keeper.take().unwrap();
+                let folder = keeper.path().to_owned();
+                keeper.stop().await.unwrap();
+                self.keeper = Some(self.start(&folder, Role::Origin).await);
             }
         }
 
@@ -347,9 +398,28 @@ impl World {
         }
     }
 
-    /// The first way in which a relay differs from the model.
+    /// The first recording whose live address differs from the model.
+    async fn wrong_recording(&self, node: &Node) -> Option<usize> {
+        for (film, recording) in RECORDINGS.into_iter().zip(&self.recordings) {
+            let expected = self.model.plays(film);
+            if expected.is_some() && recording.plays(node).await != expected {
+                return Some(film);
+            }
+        }
+        None
+    }
+
+    /// The first film that the keeper counts differently from the model.
+    async fn wrong_count(&self) -> Option<usize> {
+        let gateway = self.keeper.as_ref().unwrap().relay.gateway().borrow().clone().unwrap();
+        let ids: Vec<_> = self.films.iter().map(Manifest::id).collect();
+        let shares = gateway.kept(&ids).await.unwrap();
+        (0..FILMS.len()).find(|film| (shares[*film] == WHOLE) != self.model.is_counted(*film))
+    }
+
+    /// The first way in which a node differs from the model.
     async fn difference(&self) -> Option<String> {
-        let mut difference = None;
+        let mut difference = self.wrong_count().await.map(|it| format!("the count of film {it}"));
         for (number, relay) in self.relays.iter().enumerate() {
             for (film, manifest) in self.films.iter().enumerate() {
                 let Some(expected) = self.model.plays(film) else { continue };
@@ -364,6 +434,9 @@ impl World {
             }
             if let Some(film) = self.wrong_pins(relay).await {
                 difference.get_or_insert(format!("the pins of film {film} at relay {number}"));
+            }
+            if let Some(film) = self.wrong_recording(relay).await {
+                difference.get_or_insert(format!("the stream of film {film} at relay {number}"));
             }
         }
         difference

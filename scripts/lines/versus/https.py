@@ -6,7 +6,7 @@ import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from network import MIB, Host, Lab, require
@@ -20,6 +20,7 @@ from versus.ratios import OWN, over_highest, over_lowest
 
 FILMS = 200
 QUICK_FILMS = 20
+POPULAR_FILMS = 10
 FILM_MIB = 20
 CACHED_AT_ONCE = 2
 
@@ -42,6 +43,9 @@ CONNECTIONS = 4
 
 # Seconds for which the relay does not verify the same bytes again. Each download waits that long.
 VERIFIED_SECONDS = 60
+
+# The goal for popular films, as a multiple of the rate of nginx. The relay verifies them once a minute.
+POPULAR_LEAD = 1.1
 
 # Players of the run whose CPU times are compared, the precision of the search, and a number that is not tried.
 FIRST_PLAYERS = 1000
@@ -88,6 +92,10 @@ class Server:
         size = sum(map(int, re.findall(r"\((\d+)\) data", "".join(reports))))
         require(size == len(self.urls) * FILM_MIB * MIB, f"h2load did not get all bytes: {reports}")
         return Downloads(size / 1e6 / seconds, 1e9 * (cpu_seconds(self.pid) - before) / size)
+
+    def with_popular_films(self) -> "Server":
+        """The same server, whose clients download a few films again and again."""
+        return replace(self, urls=self.urls[:POPULAR_FILMS] * (len(self.urls) // POPULAR_FILMS))
 
     def play(self, count: int) -> Playback:
         options = [*f"--ca cert.pem --players {count} {PLAYER_OPTIONS}".split(), *(f"--url={it}" for it in self.urls)]
@@ -170,7 +178,9 @@ def downloads(servers: dict[str, Server]) -> list[Result]:
             over_highest(protocol, "MB/s", {side: run.mb_per_second for side, run in runs.items()}),
             over_lowest(f"{protocol}_cpu", "ns a byte", {side: run.ns_per_byte for side, run in runs.items()}),
         ]
-    return results
+
+    popular = {side: it.with_popular_films().download(PROTOCOLS["http1"]).mb_per_second for side, it in servers.items()}
+    return [*results, over_highest("popular", "MB/s", popular, POPULAR_LEAD)]
 
 
 def players(servers: dict[str, Server]) -> list[Result]:

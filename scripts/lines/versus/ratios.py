@@ -6,9 +6,9 @@ from results import Result
 OWN = "nsn"
 
 
-def over_highest(name: str, unit: str, sides: dict[str, float]) -> Result:
+def over_highest(name: str, unit: str, sides: dict[str, float], at_least: float = 1) -> Result:
     best = max(value for side, value in sides.items() if side != OWN)
-    return Result(name, sides[OWN] / best, f"x the best other's {unit}", at_least=1, detail=sides)
+    return Result(name, sides[OWN] / best, f"x the best other's {unit}", at_least=at_least, detail=sides)
 
 
 def over_lowest(name: str, unit: str, sides: dict[str, float], at_most: float = 1) -> Result:
