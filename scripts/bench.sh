@@ -16,12 +16,10 @@
 #
 # overlay.slots_missed, overlay.subscribers, overlay.users, web.slots_missed and half of keep run a complete node: the binary in
 # NSN_NODE, or one that is built with the benchmarks. web also runs Chromium, nginx and ffmpeg, and the verifier of the
-# web player in each installed browser. nat.matrix and nat.nostun run nodes in the NAT lab
-# (scripts/natlab.sh), which needs root. With --quick they run three cells and one, and the tests of starts
-# and address changes run one kind of NAT. line needs root too, and takes an hour with --quick.
+# web player in each installed browser. nat, line and scale run cases of scripts/lab.sh, which needs root; line takes an
+# hour with --quick.
 # sim (scripts/simulate.sh) takes the number of the run as its seed.
-# scale (scripts/scale.sh) needs root, FUSE and loop devices. soak (scripts/soak.sh) takes two hours, and six minutes
-# with --quick.
+# soak (scripts/soak.sh) takes two hours, and six minutes with --quick.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.
@@ -49,11 +47,6 @@ versus=(sim.gossip sim.burst sim.lookups overlay.versus dht.versus nat.versus li
 
 # The benchmarks of these programs that run a complete node, whose first build takes an hour.
 with_node=overlay.slots_missed,web.slots_missed,keep.slots_missed,keep.announce.start_s
-
-# Cells of the NAT matrix that --quick runs, with and without STUN, of 81. They are in one row,
-# which shares its super-node.
-quick_matrix="port_restricted.port_restricted port_restricted.symmetric port_restricted.udp_blocked"
-quick_nostun=port_restricted.port_restricted
 
 tolerances=scripts/tolerances.txt
 
@@ -237,43 +230,6 @@ build_program() {
         jq -r --arg name "$1" 'select(.target.name == $name) | .executable // empty' || die "$1 could not be built"
 }
 
-# Runs the benchmarks in the NAT lab: the matrix with and without STUN, or the requested cells, and
-# the times.
-run_nat() {
-    local series name cells some few
-    wanted nat.matrix,nat.nostun,nat.cold_start_s,nat.rebind_s,nat.versus || return 0
-    build_node
-    local -x NSN_LINE=${NSN_LINE:-}
-    [ -n "$NSN_LINE" ] || NSN_LINE=$(build_program nsn-line)
-    ! wanted nat.versus || NSN_REQUIRE_NATLAB=1 scripts/natlab.sh beside_kubo ${quick[@]+port_restricted} |
-        take_results || failed+=(nat.versus)
-    for series in matrix nostun; do
-        wanted "nat.$series" || continue
-        cells=()
-        for name in ${names[@]+"${names[@]}"}; do
-            # The name of a cell or row. The worst cell needs the whole matrix.
-            [[ $name != "nat.$series."* || $name == *.worst_s ]] || cells+=("${name#"nat.$series."}")
-        done
-        some=()
-        [ $series = matrix ] || some=(--no-stun)
-        if [ ${#cells[@]} -eq 0 ] && [ ${#quick[@]} -gt 0 ]; then
-            few=quick_$series
-            # shellcheck disable=SC2206 # a list of words
-            cells=(${!few})
-            some+=(--parallel ${#cells[@]})
-        fi
-        NSN_REQUIRE_NATLAB=1 scripts/natlab.sh matrix --json ${some[@]+"${some[@]}"} \
-            ${cells[@]+"${cells[@]}"} | take_results || failed+=("nat.$series")
-    done
-    local measure measures=()
-    for measure in cold_start rebind; do
-        ! wanted "nat.${measure}_s" || measures+=("$measure")
-    done
-    [ ${#measures[@]} -eq 0 ] || NSN_REQUIRE_NATLAB=1 scripts/natlab.sh times --json \
-        "${measures[@]}" ${quick[@]+--brief --kinds open} | take_results ||
-        failed+=(nat.times)
-}
-
 # Runs the benchmark $1 with the command $2..., to which it appends the requested cases.
 run_cases() {
     wanted "$1" || return 0
@@ -285,29 +241,21 @@ run_cases() {
     NSN_ALLOW_MISSES=1 "${@:2}" ${cases[@]+"${cases[@]}"} | take_results || failed+=("$1")
 }
 
-# Runs the requested cases in the lab of lines.
-run_lines() {
-    wanted line. || return 0
-    build_node
+# Runs the requested cases of the lab's group $1, by default $2... or all of them.
+run_lab() {
     local name cases=()
     for name in ${names[@]+"${names[@]}"}; do
-        [[ $name != line.* ]] || cases+=("${name#line.}")
+        [[ $name != "$1".* || $name =~ ^nat.(leak|dial) ]] || cases+=("${name#"$1".}")
     done
+    [ ${#names[@]} = 0 ] && cases=("${@:2}") || [ ${#cases[@]} -gt 0 ] || return 0
+    build_node
     if [ -z "${NSN_LINE:-}" ]; then
         build_program nsn-load >/dev/null
         build_program nsn-idle-peers >/dev/null
         NSN_LINE=$(build_program nsn-line)
     fi
-    NSN_REQUIRE_NATLAB=1 NSN_LINE=$NSN_LINE scripts/lines.sh \
-        ${cases[@]+"${cases[@]}"} ${quick[@]+"${quick[@]}"} | take_results || failed+=(line)
-}
-
-# Runs the requested cases of a large server.
-run_scale() {
-    wanted scale. || return 0
-    NSN_LOAD=${NSN_LOAD:-$(build_program nsn-load)}
-    export NSN_LOAD
-    run_cases scale scripts/scale.sh ${quick[@]+"${quick[@]}"}
+    NSN_REQUIRE_NATLAB=1 NSN_LINE=$NSN_LINE scripts/lab.sh "$1" \
+        ${cases[@]+"${cases[@]}"} ${quick[@]+"${quick[@]}"} | take_results || failed+=("$1")
 }
 
 # Runs the simulator's scenario $1 with the options $2....
@@ -386,9 +334,8 @@ for each in $(for _ in $(seq "$runs"); do echo "$groups"; done); do
     [ "$each" != web ] || run_players
     [ "$each" != relay ] || run_cases relay.live_viewers scripts/live.sh viewers ${quick[@]+45}
     [ "$each" != sim ] || run_simulator
-    [ "$each" != nat ] || run_nat
-    [ "$each" != line ] || run_lines
-    [ "$each" != scale ] || run_scale
+    [ "$each" != nat ] || run_lab nat matrix nostun cold_start rebind versus
+    [[ $each != line && $each != scale ]] || run_lab "$each"
     [ "$each" != soak ] || run_soak
 done
 if [ "$runs" -gt 1 ]; then

@@ -138,7 +138,7 @@ STORIES = {
 ON_REQUEST = ("dapps", "worker")
 # Pages that are not checked here: the generated ones, and those of scripts/library.py.
 SKIPPED = ("settings", "settings-expert", "commands", "library", "video-library")
-# Pages whose commands need several machines. scripts/lines.sh runs them, and compares their output.
+# Pages whose commands need several machines. scripts/lab.sh line runs them, and compares their output.
 IN_THE_LAB = ("network", "machines", "backup", "root")
 # Words that a reader replaces in a command, and commands that print a value for them.
 PLACEHOLDERS = {

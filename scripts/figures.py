@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks that the tables in the README, docs/versus.md and docs/benchmarks.md are those of docs/results.jsonl.
 
-That file is the output of scripts/bench.sh. A result that it lacks has no row. With --write, this replaces the
-tables. Exit status 1 if one differs.
+That file is the output of scripts/bench.sh. A result that it lacks has no row. The table of docs/design/steps.md is
+that of scripts/levels.py. With --write, this replaces the tables. Exit status 1 if one differs.
 """
 
 import argparse
@@ -13,6 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+sys.dont_write_bytecode = True
+
+import levels  # noqa: E402
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -111,10 +115,10 @@ COMPARISONS = [
 OWN_RESULTS = [
     Row("line.miss.then_hit", "first byte of a cached film", "{:.0f} ms"),
     Row("line.miss.first_byte", "first byte of a film that the relay must first find", "{:.0f} ms"),
-    Row("nat.cold_start_s", "from a node's start behind a NAT to its first connection", "{:.1f} s"),
+    Row("nat.cold_start.worst_s", "from a node's start behind a NAT to its first connection", "{:.1f} s"),
     Row("nat.matrix.worst_s", "until 1 MiB has arrived and the path is the best possible", "{:.1f} s"),
     Row("nat.nostun.worst_s", "the same without STUN", "{:.1f} s"),
-    Row("nat.rebind_s", "from a new public address to the next film", "{:.1f} s"),
+    Row("nat.rebind.worst_s", "from a new public address to the next film", "{:.1f} s"),
     Row("soak.memory.relay", "growth of a relay's memory in an hour, beyond that of the chain", "{:.1f} MB"),
     Row("soak.memory.validator", "that of a validator that is also the super-node", "{:.1f} MB"),
     Row("soak.descriptors.relay", "growth of the relay's open descriptors in an hour", "{:.1f}"),
@@ -170,6 +174,19 @@ def table(heads: list[str], rows: list[list[str]]) -> str:
     return "".join(f"| {' | '.join(cells)} |\n" for cells in [heads, ["---"] * len(heads), *rows])
 
 
+def step_rows() -> list[list[str]]:
+    """Each step with the levels that have it, and what it runs."""
+    named = {"default": levels.DEFAULT, "full": levels.FULL, "long": levels.LONG}
+    found: dict[tuple[str, str], list[str]] = {}
+    for name, level in named.items():
+        for suite in level.suites:
+            ignored = ", also the ignored ones" if suite.has_ignored else ""
+            found.setdefault((suite.name, f"nextest's profile `{suite.profile}`{ignored}"), []).append(name)
+        for step in level.steps:
+            found.setdefault((step.name, f"`{step.command}`".replace("|", r"\|")), []).append(name)
+    return [[step, ", ".join(names), runs] for (step, runs), names in found.items()]
+
+
 def tables(results: dict[str, Result]) -> dict[str, str]:
     """The table of each page."""
     heads = ["what", "this node", "the other side at its best"]
@@ -181,6 +198,7 @@ def tables(results: dict[str, Result]) -> dict[str, str]:
         "README.md": table(heads, [sides[row] for row in rows if row.is_in_readme]),
         "docs/versus.md": table([*heads, "result", "spread", "goal"], with_goals),
         "docs/benchmarks.md": table(["what", "result", "goal", "benchmark"], own),
+        "docs/design/steps.md": table(["step", "levels", "runs"], step_rows()),
     }
 
 
@@ -204,7 +222,7 @@ def main() -> None:
         if options.write:
             (ROOT / page).write_text(text.replace(found[0], expected), encoding="utf-8")
         elif found[0] != expected:
-            sys.exit(f"the figures of {page} are not those of docs/results.jsonl; run scripts/figures.py --write")
+            sys.exit(f"the table of {page} is out of date; run scripts/figures.py --write")
     print("the figures agree with docs/results.jsonl")
 
 

@@ -73,9 +73,9 @@ CHAIN = "pallets runtime"
 OVERLAY = "p2p/src p2p/gate p2p/gossip p2p/kad p2p/mapping p2p/nat p2p/turn p2p/testnet"
 
 # Inputs that several steps share.
-NAT_LAB = "scripts/natlab scripts/natlab.sh scripts/lines/results.py"
-LINES = "scripts/lines scripts/lines.sh scripts/transcripts.py"
-SCALE = f"{LINES} scripts/scale scripts/scale.sh"
+LAB = "scripts/lab scripts/lab.sh scripts/transcripts.py"
+NAT_LAB = f"{LAB} :!scripts/lab/scale"
+LINES = f"{NAT_LAB} :!scripts/lab/nat"
 FAULTS = f"{LINES} docs/network.md docs/machines.md"
 WEB = "relay/web node/js/test/nodes.js scripts/web.sh scripts/media"
 LIVE = "relay/web node/js/test/nodes.js scripts/live.sh scripts/media"
@@ -112,8 +112,7 @@ RENT = "test(twelve_nodes_are_paid)"
 LARGE_CATALOGUES = "test(/^storage::(scale|undelivered)::/)"
 LONG_CHAINS = "test(/^long_chain::/)"
 
-# Beginnings of commands that need further programs.
-WITH_LINE = "NSN_LINE=$CARGO_TARGET_DIR/debug/nsn-line"
+# Beginning of a command that needs the released programs.
 WITH_RELEASED = "NSN_RELEASED=$(scripts/released.sh)"
 
 # Beginning of a command that writes into `$folder`, which is deleted afterwards.
@@ -159,7 +158,7 @@ COMMON = [
     Step("linters", "scripts/lint.sh", ". :!*.rs :!*.md", "--lint --npm", program=False),
 ]
 LIVE_STREAM = Step("a live stream", "scripts/live.sh short", LIVE, "--chromium --npm")
-LOST_FOUNDER = Step("a lost founder", "scripts/lines.sh faults.short", FAULTS, "--nat", rights=(NETWORKS,))
+LOST_FOUNDER = Step("a lost founder", "scripts/lab.sh line faults.short", FAULTS, "--nat", rights=(NETWORKS,))
 
 CHANGED = Level([Suite("Rust tests", "changed", UNTIMED, needs="")], [], "--tests")
 
@@ -181,7 +180,7 @@ DEFAULT = Level(
         *COMMON,
         Step(
             "a NAT",
-            "scripts/natlab.sh matrix --rtt 0 --must path port_restricted.port_restricted port_restricted.symmetric",
+            "scripts/lab.sh nat short",
             NAT_LAB,
             "--nat",
             untested=CHAIN,
@@ -189,7 +188,7 @@ DEFAULT = Level(
         ),
         Step(
             "names and a filter",
-            "scripts/natlab.sh reach dnsaddr handshake_only",
+            "scripts/lab.sh nat names.dnsaddr filters.handshake_only --parallel 2",
             NAT_LAB,
             "--nat",
             untested=CHAIN,
@@ -214,11 +213,7 @@ FULL = Level(
         ),
         Step(
             "NAT lab",
-            f"export {WITH_LINE} &&"
-            " scripts/natlab.sh matrix --must best {nat} &&"
-            " scripts/natlab.sh matrix --must arrive --no-stun {nat}.{nat} &&"
-            " scripts/natlab.sh matrix --must arrive --turn symmetric.symmetric &&"
-            " scripts/natlab.sh times --must arrive --brief --kinds full_cone && scripts/natlab.sh doctor",
+            "scripts/lab.sh nat row.{nat} nostun turn cold_start rebind doctor --quick --check",
             NAT_LAB,
             "--natlab",
             untested=CHAIN,
@@ -226,7 +221,7 @@ FULL = Level(
         ),
         Step(
             "names, filters and routers",
-            "scripts/natlab.sh reach",
+            "scripts/lab.sh nat names filters routers --parallel 3",
             NAT_LAB,
             "--natlab",
             untested=CHAIN,
@@ -234,8 +229,8 @@ FULL = Level(
         ),
         Step(
             "a cloud",
-            "scripts/natlab.sh cloud",
-            f"{NAT_LAB} docs/network.md scripts/lines/laptop.py",
+            "scripts/lab.sh nat cloud",
+            f"{NAT_LAB} docs/network.md",
             "--natlab",
             rights=(NETWORKS,),
         ),
@@ -290,11 +285,20 @@ FULL = Level(
         Step("rewinding", "scripts/live.sh past && scripts/live.sh rewind", LIVE, "--web"),
         Step("a denied recording", "scripts/live.sh denied", LIVE, "--web"),
         Step("shows", "scripts/live.sh shows", f"{LIVE} docs/live.md docs/live-server.md", "--web"),
-        Step("nodes at home", "scripts/natlab.sh home", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),
-        Step("uplink", "scripts/natlab.sh uplink", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)),
+        Step(
+            "nodes at home",
+            "scripts/lab.sh nat home --quick --parallel 4",
+            NAT_LAB,
+            "--natlab",
+            untested=CHAIN,
+            rights=(NETWORKS,),
+        ),
+        Step(
+            "uplink", "scripts/lab.sh nat uplink --parallel 3", NAT_LAB, "--natlab", untested=CHAIN, rights=(NETWORKS,)
+        ),
         Step(
             "lines",
-            f"{WITH_LINE} scripts/lines.sh short --quick --check",
+            "scripts/lab.sh line short --quick --check",
             LINES,
             "--natlab --web",
             untested=CHAIN,
@@ -303,18 +307,16 @@ FULL = Level(
         ),
         Step(
             "power failures",
-            "scripts/scale.sh power --check",
-            SCALE,
+            "scripts/lab.sh scale power --check",
+            LAB,
             "--scale",
             untested=CHAIN,
             rights=(NETWORKS, DISKS),
         ),
-        Step(
-            "redirects", f"{WITH_LINE} scripts/lines.sh link.rules --check", LINES, "--natlab --web", rights=(NETWORKS,)
-        ),
+        Step("redirects", "scripts/lab.sh line link.rules --check", LINES, "--natlab --web", rights=(NETWORKS,)),
         Step(
             "an unattended relay",
-            f"{WITH_LINE} scripts/lines.sh disk.cache.errors disk.origin.missing change.stop change.resume"
+            "scripts/lab.sh line disk.cache.errors disk.origin.missing change.stop change.resume"
             " orders.unwritable_key front.nginx --check --parallel 2",
             f"{LINES} docs/cdn.md",
             "--natlab --web",
@@ -397,7 +399,7 @@ FULL = Level(
         Step("alert rules", "scripts/monitoring/test.sh --rules", "scripts/monitoring", "--monitoring", program=False),
         Step(
             "self-test of the NAT lab",
-            "scripts/natlab.sh selftest",
+            "scripts/lab.sh nat selftest",
             NAT_LAB,
             "--natlab",
             program=False,
@@ -422,10 +424,8 @@ RELEASE = [
     ),
     Step("licences and sources", "nice -n 19 scripts/deny.sh --offline", builds=True, early=True),
     Step("advisories", "nice -n 19 scripts/deny.sh --advisories", builds=True, early=True),
-    Step("NAT lab with new addresses", "scripts/natlab.sh times --must arrive"),
-    Step("NAT lab", f"{WITH_LINE} scripts/natlab.sh matrix --must best && scripts/natlab.sh doctor"),
-    Step("nodes at home", "scripts/natlab.sh home --long"),
-    Step("NAT lab without STUN", f"{WITH_LINE} scripts/natlab.sh matrix --must arrive --no-stun"),
+    Step("NAT lab", "scripts/lab.sh nat matrix nostun turn cold_start rebind doctor --check", alone=True),
+    Step("nodes at home", "scripts/lab.sh nat home --parallel 4"),
     Step("zombienet", "scripts/zombienet.sh main-job audits relays"),
     Step("example chain", "scripts/zombienet.sh example", builds=True),
     Step("reputation of relays", "scripts/zombienet.sh reputation"),
@@ -433,7 +433,6 @@ RELEASE = [
     Step("publishing from dApps", f"{WITH_RELEASED} scripts/web.sh publish"),
     Step("clients of dApps", "scripts/clients.sh --long", builds=True),
     Step("a chat through a released node", f"{WITH_RELEASED} scripts/clients.sh chat"),
-    Step("NAT lab with TURN", f"{WITH_LINE} scripts/natlab.sh matrix --must arrive --turn symmetric"),
     Step("kills with new seeds", "{ignored} -E 'test(killed_node_keeps)' --stress-count 10"),
     Step("package on Debian 13", "scripts/package/test.sh $NSN_NODE --debian-13", rights=(NETWORKS,)),
     Step("browsers", f"{WITH_RELEASED} scripts/web.sh --long", needs="--browsers", alone=True),
@@ -450,9 +449,9 @@ RELEASE = [
     Step("start of a recording", "scripts/live.sh recording-start", alone=True),
     Step("start of a long stream", "scripts/live.sh rewind-start", alone=True),
     Step("qualities on bad lines", "scripts/live.sh relay-line", alone=True),
-    Step("shared uplink", "scripts/natlab.sh share", alone=True),
-    Step("lines", f"{WITH_RELEASED} {WITH_LINE} scripts/lines.sh --check {{lines}}", alone=True),
-    Step("faults", f"{WITH_RELEASED} scripts/lines.sh faults faults.new --check --parallel 3", alone=True),
+    Step("shared uplink", "scripts/lab.sh nat share --check", alone=True),
+    Step("lines", f"{WITH_RELEASED} scripts/lab.sh line --check {{lines}}", alone=True),
+    Step("faults", f"{WITH_RELEASED} scripts/lab.sh line faults faults.new --check --parallel 3", alone=True),
     Step("faults of the overlay", "scripts/overlay-faults.sh --new 20", builds=True, alone=True),
     Step("a host with the overlay alone", "scripts/library.py --build", builds=True),
     Step("simulated faults", "scripts/simulate.sh faults", builds=True),
@@ -464,7 +463,7 @@ RELEASE = [
     Step("rent of storage nodes", f"NSN_WINDOWS={{windows}} {{ignored}} -E '{RENT}'", alone=True),
     Step(
         "a large server",
-        "scripts/scale.sh read write check start isolation viewers small_machine --check {lines}",
+        "scripts/lab.sh scale read write check start isolation viewers small_machine --check {lines}",
         needs="--scale",
         rights=(NETWORKS, DISKS),
         alone=True,

@@ -7,7 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # Files of this commit are older than the checks, also after a move.
 baseline=b303d338
-tests='(^|/)tests?/|(^|/)test_|\.test\.|^zombienet/js/|^scripts/natlab/'
+tests='(^|/)tests?/|(^|/)test_|\.test\.|^zombienet/js/'
 # scripts/typescript.sh checks the types of these, with the settings of their packages.
 packaged='^(node/js/src|relay/web/src)/'
 

@@ -12,11 +12,10 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).with_name("lines")))
+sys.path.append(str(Path(__file__).with_name("lab")))
 
 import levels  # noqa: E402
-import line_cases  # noqa: E402
-from scale import cases as scale_cases  # noqa: E402
+from main import GROUPS, ON_REQUEST  # noqa: E402
 
 BENCH = Path("scripts/bench.sh").read_text()
 COMMANDS = "\n".join(step.command for level in (levels.DEFAULT, levels.FULL, levels.LONG) for step in level.steps)
@@ -38,21 +37,18 @@ def arguments(script: str, text: str = COMMANDS) -> tuple[str, ...]:
 
 
 def lab_cases() -> Iterator[str]:
-    named = (*arguments("lines.sh"), *re.findall(r"\bline\.(\w+)", BENCH))
-    has_default = [] in calls("lines.sh")
-    for case in line_cases.CASES:
-        if not case.startswith(named) and (case.startswith(line_cases.ON_REQUEST) or not has_default):
-            yield f"scripts/lines.sh {case}"
-
-    yield from (f"scripts/scale.sh {it}" for it in scale_cases.CASES if not it.startswith(arguments("scale.sh")))
+    for group, cases in GROUPS.items():
+        script = f"lab.sh {group}"
+        named = (*arguments(script), *re.findall(rf"\b{group}\.(\w+)", BENCH))
+        has_default = [] in calls(script)
+        for case in cases:
+            if not case.startswith(named) and (case.startswith(ON_REQUEST[group]) or not has_default):
+                yield f"scripts/{script} {case}"
 
 
 def modes() -> Iterator[str]:
     """The tests that a script runs by their names."""
-    offered = {
-        "natlab.sh": [path.stem for path in files("scripts/natlab/*.py") if "def main(" in path.read_text()],
-        "zombienet.sh": [path.stem for path in files("zombienet/*.zndsl")],
-    }
+    offered = {"zombienet.sh": [path.stem for path in files("zombienet/*.zndsl")]}
     for script in ("web.sh", "clients.sh"):
         offered[script] = re.findall(rf"^#   scripts/{script} ([a-z-]+)", Path("scripts", script).read_text(), re.M)
 

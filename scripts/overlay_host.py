@@ -2,17 +2,18 @@
 
 import json
 import os
-import socket
 import subprocess
-import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+import sys
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
-from urllib.request import ProxyHandler, Request, build_opener
+
+sys.path.append(str(Path(__file__).with_name("lab")))
+
+from network import LocalHost, until  # noqa: E402
+from nodes import NodeProcess  # noqa: E402
+from ports import free_port  # noqa: E402
 
 ROOT = Path(__file__).resolve().parent.parent
-TIMEOUT_SECONDS = 180
 
 # An account, and scores with which it is graylisted.
 ACCOUNT = "5FHneW46xGXgs5mUiveU4sbTyGBzmstUspZC92UhjJM694ty"
@@ -27,8 +28,6 @@ overlay.nat.mapping.enabled = "off"
 overlay.nat.stun.servers = []
 """
 
-opener = build_opener(ProxyHandler({}))
-
 
 def build(copy: Path) -> Path:
     """Builds the copy without optimisation, and returns its program. Later runs reuse the dependencies."""
@@ -40,47 +39,15 @@ def build(copy: Path) -> Path:
     return Path(printed.splitlines()[-1])
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
-
-
-def until(what: str, attempt: Callable[[], Any]) -> Any:
-    """Repeats an attempt until its result is true."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        with suppress(OSError):
-            if result := attempt():
-                print(f"ok: {what}", flush=True)
-                return result
-        time.sleep(0.5)
-    raise SystemExit(f"error: timed out waiting until {what}")
-
-
-class Node:
-    """A running node. It ends with `cleanup`."""
-
-    def __init__(self, program: Path, folder: Path, cleanup: ExitStack, options: str) -> None:
-        self.port = free_port()
-        options += f" --chain chain.json --nsn-config nsn.toml --base-path {self.port} --rpc-port {self.port}"
+class Node(NodeProcess):
+    def __init__(self, program: Path, host: LocalHost, options: str) -> None:
+        options += " --chain ../chain.json --rpc-methods unsafe"
         options += " --listen-addr /ip4/127.0.0.1/tcp/0 --overlay-listen-addr /ip4/127.0.0.1/udp/0/quic-v1"
-        options += " --rpc-methods unsafe --no-mdns --no-prometheus --no-telemetry --log error"
-        process = cleanup.enter_context(subprocess.Popen([program, *options.split()], cwd=folder))
-        cleanup.callback(process.terminate)
+        super().__init__(host, options, SETTINGS, str(program), rpc_port=free_port(), metrics_port=free_port())
 
-        status = until("a node listens", lambda: (it := self.call("p2p_v1_status")) and it["listen_addrs"] and it)
-        self.peer_id: str = status["peer_id"]
-        self.address = f"{status['listen_addrs'][0]}/p2p/{self.peer_id}"
-
-    def answer(self, method: str, *params: object) -> Any:
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-        request = Request(f"http://127.0.0.1:{self.port}", body, {"Content-Type": "application/json"})
-        with opener.open(request, timeout=60) as response:
-            return json.load(response)
-
-    def call(self, method: str, *params: object) -> Any:
-        """The result of a method; None after an error."""
-        return self.answer(method, *params).get("result")
+        listening = until("a node to listen", lambda: self.rpc("p2p_v1_status")["listen_addrs"], 180)
+        self.peer_id: str = self.rpc("p2p_v1_status")["peer_id"]
+        self.address = f"{listening[0]}/p2p/{self.peer_id}"
 
 
 def write_specification(program: Path, folder: Path) -> None:
@@ -95,22 +62,17 @@ def write_specification(program: Path, folder: Path) -> None:
 def test(program: Path, folder: Path) -> None:
     """Two nodes exchange messages and find a provider, and refuse a third one by their chain."""
     write_specification(program, folder)
-    (folder / "nsn.toml").write_text(SETTINGS)
     with ExitStack() as cleanup:
-        first = Node(program, folder, cleanup, "--alice --force-authoring --unsafe-force-node-key-generation")
-        second = Node(program, folder, cleanup, f"--overlay-bootnodes {first.address}")
+        first = Node(program, LocalHost(folder / "first", cleanup), "--alice --force-authoring")
+        second = Node(program, LocalHost(folder / "second", cleanup), f"--overlay-bootnodes {first.address}")
 
-        question = f"0x{b'greet/ask'.hex()}"
-        until("a message is published", lambda: "result" in second.answer("p2p_v1_publish", "tasks", question))
+        until("a sent message", lambda: "result" in second.answer("p2p_v1_publish", "tasks", f"0x{b'greet/ask'.hex()}"))
         answers = {"prefix": f"0x{b'greet/answer'.hex()}"}
-        until("the other node's greeter answers", lambda: second.call("p2p_v1_messages", "tasks", answers)["messages"])
+        until("the greeter's answer", lambda: second.rpc("p2p_v1_messages", "tasks", answers)["messages"])
+        until("its provider", lambda: first.peer_id in str(second.rpc("p2p_v1_findProviders", "example/greeter")))
 
-        def providers() -> list[str]:
-            return [it["peer_id"] for it in second.call("p2p_v1_findProviders", "example/greeter") or []]
-
-        until("its provider is found", lambda: first.peer_id in providers())
-
-        third = Node(program, folder, cleanup, f"--node-key {SECRET}")
-        reputation = first.call("p2p_v1_reputation", third.peer_id)
-        until("the chain graylists a peer", lambda: reputation["finalized"]["peer"]["graylisted"])
-        until("it is refused", lambda: "refused by this node" in str(first.answer("p2p_v1_connect", third.address)))
+        third = Node(program, LocalHost(folder / "third", cleanup), f"--node-key {SECRET}")
+        until(
+            "the graylisting", lambda: first.rpc("p2p_v1_reputation", third.peer_id)["finalized"]["peer"]["graylisted"]
+        )
+        until("the refusal", lambda: "refused by this node" in str(first.answer("p2p_v1_connect", third.address)))

@@ -8,13 +8,19 @@ export-state`) and the runtime WASM, built with the feature `try-runtime`. That 
 migrations, with the checks before and after them, decodes all storage and checks its invariants.
 """
 
+import contextlib
 import json
-import re
-import subprocess
+import os
+import pathlib
 import sys
 import tempfile
-import time
-import urllib.request
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).with_name("lab")))
+
+from network import Failed, LocalHost, until
+from nodes import NodeProcess
+from ports import free_port
 
 # Keys of the state: `:code` and `:pending_code`.
 CODE, PENDING_CODE = ("0x" + key.hex() for key in (b":code", b":pending_code"))
@@ -32,49 +38,23 @@ def main():
         spec["genesis"]["raw"]["top"][CODE] = "0x" + file.read().hex()
     spec["genesis"]["raw"]["top"].pop(PENDING_CODE, None)
     spec["bootNodes"] = []
-    with tempfile.TemporaryDirectory() as folder:
-        with open(f"{folder}/chain.json", "w", encoding="utf-8") as file:
-            json.dump(spec, file)
-        with open(f"{folder}/log", "w+", encoding="utf-8") as log:
-            options = "--no-overlay --no-mdns --no-telemetry --no-prometheus --port=0 --rpc-port=0"
-            command = [node, "--chain", file.name, "--base-path", folder, *options.split()]
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-            try:
-                answer = call(address(process, log.name), "TryRuntime_on_runtime_upgrade", ALL_CHECKS)
-            finally:
-                process.kill()
-                process.wait()
-            if "result" not in answer:
-                log.seek(0)
-                sys.exit(f"{log.read()}\nerror: the upgrade failed: {answer['error']}")
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as cleanup:
+        host = LocalHost(pathlib.Path(folder, "node"), cleanup)
+        (host.folder / "chain.json").write_text(json.dumps(spec))
+        ports = {"rpc_port": free_port(), "metrics_port": free_port()}
+        running = NodeProcess(host, "--chain chain.json --no-overlay --port=0", program=os.path.abspath(node), **ports)
+        running.rpc_seconds = None
+        try:
+            until("the node to start on this state", lambda: running.rpc("system_health"), START_LIMIT)
+            result = running.rpc("state_call", "TryRuntime_on_runtime_upgrade", ALL_CHECKS)
+        except Failed as error:
+            sys.exit(f"{running.log.read_text()}\nerror: the upgrade failed: {error}")
     # Two weights, each of a time in picoseconds and a size in bytes: used, and available in a block.
-    used, _, available, _ = compact_numbers(bytes.fromhex(answer["result"][2:]))
+    used, _, available, _ = compact_numbers(bytes.fromhex(result[2:]))
     share = f"{100 * used / available:.1f} % of a block"
     if used > available:
         sys.exit(f"error: the migrations take {share}; the first block would be too late")
     print(f"the upgrade works on this state; the migrations take {share}")
-
-
-def address(process, log):
-    """Waits until the node has opened its JSON-RPC port, and returns the address."""
-    until = time.monotonic() + START_LIMIT
-    while True:
-        with open(log, encoding="utf-8") as file:
-            text = file.read()
-        if found := re.search(r"Running JSON-RPC server: addr=([0-9.:]+)", text):
-            return found[1]
-        if process.poll() is not None or time.monotonic() > until:
-            sys.exit(f"{text}\nerror: the node did not start on this state")
-        time.sleep(0.2)
-
-
-def call(node, function, argument):
-    """Calls a runtime API at the newest block. Returns the whole JSON-RPC answer."""
-    request = {"jsonrpc": "2.0", "id": 1, "method": "state_call", "params": [function, argument]}
-    headers = {"Content-Type": "application/json"}
-    request = urllib.request.Request(f"http://{node}", json.dumps(request).encode(), headers)
-    with urllib.request.urlopen(request) as answer:
-        return json.load(answer)
 
 
 def compact_numbers(data):

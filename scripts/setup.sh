@@ -13,9 +13,9 @@
 #   --chromium     Node.js, Chromium and ffmpeg
 #   --web          those of --chromium, and mpv, VLC, h2load, nginx, Varnish and Caddy
 #   --browsers     Firefox and WebKitGTK
-#   --nat          what makes the NATs of scripts/natlab.sh
+#   --nat          what makes the NATs of scripts/lab.sh
 #   --natlab       those of --nat, routers with UPnP, Caddy and Pebble for ACME, and strace, FUSE, faketime and locales for faults
-#   --scale        nginx, and FUSE and the tools of ext4 for the model disk of scripts/scale.sh
+#   --scale        nginx, and FUSE and the tools of ext4 for the model disk of scripts/lab.sh scale
 #   --zombienet    Node.js and zombienet
 #   --monitoring   Prometheus and Alertmanager
 #   --book         mdBook, which scripts/book.sh builds the manual with

@@ -23,6 +23,12 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).parent.parent / "lab"))
+
+from network import Failed, LocalHost
+from nodes import NodeProcess
+
 HERE = pathlib.Path(__file__).parent
 REPOSITORY = HERE.parent.parent
 RULES = (HERE / "nsn.rules.yml").read_text()
@@ -37,7 +43,7 @@ def wait(what, check):
     """Repeats `check` until it returns something, and returns that."""
     end = time.monotonic() + TIMEOUT
     while time.monotonic() < end:
-        with contextlib.suppress(OSError, KeyError, IndexError):
+        with contextlib.suppress(Failed, OSError, KeyError, IndexError):
             found = check()
             if found:
                 return found
@@ -51,57 +57,25 @@ def get(url):
         return answer.read()
 
 
-class Node:
+class Node(NodeProcess):
     """A running node of the chain `local`."""
 
-    def __init__(self, program, folder, name, *args, peers=(), ports=None):
-        self.program, self.base = program, folder / name
-        self.ports = ports or {use: free_port() for use in ["chain", "rpc", "metrics", "overlay", "shards", "http"]}
-        listen = [f"/ip4/127.0.0.1/udp/{self.ports['overlay']}/quic-v1", f"/ip4/127.0.0.1/tcp/{self.ports['overlay']}"]
-        self.log = open(folder / f"{name}.log", "wb")
-        self.process = subprocess.Popen(
-            [program, "--chain=local", "--no-mdns", "--no-telemetry", "--unsafe-force-node-key-generation", *args]
-            + [f"--base-path={self.base}", f"--port={self.ports['chain']}", f"--rpc-port={self.ports['rpc']}"]
-            + [f"--prometheus-port={self.ports['metrics']}", f"--shard-listen-addr=127.0.0.1:{self.ports['shards']}"]
-            + [f"--overlay-listen-addr={address}" for address in listen]
-            + [f"--http-listen-addr=127.0.0.1:{self.ports['http']}"]
-            + [f"--bootnodes={peer.address()}" for peer in peers],
-            stdout=self.log,
-            stderr=self.log,
-        )
-        wait(f"{name} answers", lambda: self.rpc("system_health"))
-
-    def rpc(self, method, *params):
-        """The result of a JSON-RPC call."""
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-        request = urllib.request.Request(self.url(), body, {"Content-Type": "application/json"})
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return json.load(answer)["result"]
-
-    def url(self):
-        return f"http://127.0.0.1:{self.ports['rpc']}"
-
-    def address(self):
-        return f"/ip4/127.0.0.1/tcp/{self.ports['chain']}/p2p/{self.rpc('system_localPeerId')}"
-
-    def finalized(self):
-        return int(self.rpc("chain_getHeader", self.rpc("chain_getFinalizedHead"))["number"], 16)
-
-    def publish(self, film):
-        """Publishes a file, and returns the content's id."""
-        args = [self.program, "content", "publish", film, "--rpc-url", self.url(), "--json"]
-        return json.loads(subprocess.run(args, check=True, capture_output=True).stdout)["content_id"]
+    def __init__(self, program, host, options, peers=(), settings=""):
+        self.base = host.folder / "data"
+        self.ports = ports = {use: free_port() for use in ["chain", "rpc", "metrics", "overlay", "shards", "http"]}
+        options += f" --chain=local --port={ports['chain']} --shard-listen-addr=127.0.0.1:{ports['shards']}"
+        for address in (f"udp/{ports['overlay']}/quic-v1", f"tcp/{ports['overlay']}"):
+            options += f" --overlay-listen-addr=/ip4/127.0.0.1/{address}"
+        options += f" --http-listen-addr=127.0.0.1:{ports['http']}" + "".join(f" --bootnodes={it.address}" for it in peers)
+        super().__init__(host, options, settings, program, rpc_port=ports["rpc"], metrics_port=ports["metrics"])
+        peer = wait(f"{host.folder.name} answers", lambda: self.rpc("system_localPeerId"))
+        self.address = f"/ip4/127.0.0.1/tcp/{ports['chain']}/p2p/{peer}"
 
     def fetch(self, content, out):
         """Fetches a content from this node. Returns whether it could."""
         address = self.rpc("relay_v1_status")["listen_addrs"][0]
         args = [self.program, "content", "get", content, "--from", address, "-o", out]
         return subprocess.run(args, capture_output=True, timeout=TIMEOUT).returncode == 0
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()
-        self.log.close()
 
 
 class Prometheus:
@@ -137,7 +111,10 @@ class Prometheus:
         found = self.ask("query_range", query=query, start=self.began, end=time.time(), step=1)["result"]
         return any(math.isfinite(float(value)) for series in found for _, value in series["values"])
 
-    stop = Node.stop
+    def stop(self):
+        self.process.terminate()
+        self.process.wait()
+        self.log.close()
 
 
 def empty_panels(prometheus):
@@ -168,7 +145,7 @@ def check_runbook():
 
 def check_series(nodes):
     """The series of the rules must exist before their first event, or `increase` misses it. None may name an id."""
-    texts = [get(f"http://127.0.0.1:{node.ports['metrics']}/metrics").decode() for node in nodes]
+    texts = [node.metrics() for node in nodes]
     names = set(re.findall(r"^\w+", "".join(texts), re.M))
     # `nsn_problem` has no series while there is no problem.
     missing = set(re.findall(r"(?<![:\w])(?:nsn|substrate)_\w+", RULES)) - names - {"nsn_problem"}
@@ -181,17 +158,13 @@ def test(program, folder, stack):
     """Starts the nodes and Prometheus, and checks panels and alerts. `stack` stops them."""
     check_runbook()
 
-    def start(*args, peers=()):
-        node = Node(program, folder, *args, peers=peers)
-        stack.callback(node.stop)
-        return node
+    def start(name, options, **more):
+        return Node(program, LocalHost(folder / name, stack), options, **more)
 
-    first = start("first", "--alice", "--validator", "--force-authoring", "--super-node")
-    second = start("second", "--bob", "--validator", "--no-overlay", peers=[first])
-    settings = folder / "relay.toml"
+    first = start("first", "--alice --validator --force-authoring --super-node")
+    second = start("second", "--bob --validator --no-overlay", peers=[first])
     # Viewers have to wait for the rate limit, so that there is something to show.
-    settings.write_text("shards.server.bytes_per_second = 1000000\n")
-    relay = start("relay", "--relay", "--region=eu", f"--nsn-config={settings}", peers=[first])
+    relay = start("relay", "--relay --region=eu", peers=[first], settings="shards.server.bytes_per_second = 1000000")
     wait("overlay", lambda: relay.rpc("p2p_v1_status")["connected_peers"])
     wait("finality", first.finalized)
     check_series([first, relay])
@@ -222,7 +195,7 @@ def test(program, folder, stack):
 
     # The other one makes the second validator's blocks from now on, but does not vote.
     second.stop()
-    start("silent", "--bob", "--validator", "--no-overlay", "--no-grandpa", peers=[first])
+    start("silent", "--bob --validator --no-overlay --no-grandpa", peers=[first])
 
     damage(first, films[1])
     assert not relay.fetch(ids[1], out)
@@ -244,10 +217,10 @@ def main(test, usage):
         sys.exit(usage)
     with tempfile.TemporaryDirectory(prefix="nsn-monitoring.") as folder, contextlib.ExitStack() as stack:
         try:
-            test(sys.argv[1], pathlib.Path(folder), stack)
+            test(os.path.abspath(sys.argv[1]), pathlib.Path(folder), stack)
         except BaseException:
-            for log in pathlib.Path(folder).glob("*.log"):
-                print(f"---- {log.name}", *log.read_text(errors="replace").splitlines()[-30:], sep="\n", file=sys.stderr)
+            for log in pathlib.Path(folder).rglob("*.log"):
+                print(f"---- {log}", *log.read_text(errors="replace").splitlines()[-30:], sep="\n", file=sys.stderr)
             raise
 
 

@@ -13,7 +13,7 @@ import re
 import subprocess
 import threading
 
-from live import HERE, REPOSITORY, RULES, Node, Prometheus, free_port, get, main, wait
+from live import HERE, REPOSITORY, RULES, LocalHost, Node, Prometheus, free_port, get, main, wait
 
 HOSTS = ["relay-1.example", "relay-2.example"]
 
@@ -54,7 +54,7 @@ class Alertmanager:
         labels = [alert["labels"] for alert in json.loads(get(f"http://{self.address}/api/v2/alerts"))]
         return sorted(each["instance"] for each in labels if each["alertname"] == "NsnNodeDown")
 
-    stop = Node.stop
+    stop = Prometheus.stop
 
 
 def config_of(host, relay, alertmanager):
@@ -75,7 +75,7 @@ def test(program, folder, stack):
     threading.Thread(target=receiver.serve_forever, daemon=True).start()
     stack.callback(receiver.shutdown)
     alertmanager = started(Alertmanager(folder, receiver.server_port))
-    relays = [started(Node(program, folder, host, "--relay")) for host in HOSTS]
+    relays = [Node(program, LocalHost(folder / host, stack), "--relay") for host in HOSTS]
     rules = RULES.replace('up{job="nsn"} == 0\n        for: 3m', 'up{job="nsn"} == 0\n        for: 3s')
     servers = [
         started(Prometheus(folder / f"{host}.prometheus", config_of(host, relay, alertmanager), rules))
@@ -92,7 +92,7 @@ def test(program, folder, stack):
         relay.stop()
     wait("both alerts", lambda: alertmanager.down() == HOSTS and all(has_heard("firing", host) for host in HOSTS))
 
-    started(Node(program, folder, HOSTS[0], "--relay", ports=relays[0].ports))
+    relays[0].start()
     wait("the end of the first alert", lambda: has_heard("resolved", HOSTS[0]) and alertmanager.down() == HOSTS[1:])
     assert has_heard("firing", HOSTS[1]), Receiver.heard
     # NsnCrashLoop counts restarts like this.

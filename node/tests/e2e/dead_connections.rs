@@ -1,5 +1,5 @@
 //! A connection of the block network that goes silent while both kernels see it as healthy.
-//! `scripts/natlab.sh uplink` has the connections whose packets are lost.
+//! `scripts/lab.sh nat uplink` has the connections whose packets are lost.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Faults of a whole disk. `scripts/lines.sh disk` has the table, with real mounts.
+//! Faults of a whole disk. `scripts/lab.sh line disk` has the table, with real mounts.
 
 use super::world::{Node, Role, config, noise, until};
 use std::{

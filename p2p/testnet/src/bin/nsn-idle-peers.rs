@@ -1,4 +1,4 @@
-//! Idle peers of stock libp2p, with which the lab in `scripts/lines` measures the cost of a connection.
+//! Idle peers of stock libp2p, with which the lab in `scripts/lab` measures the cost of a connection.
 
 use clap::Parser;
 use futures::StreamExt;

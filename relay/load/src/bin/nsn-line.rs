@@ -1,4 +1,4 @@
-//! A line between two TUN or TAP devices, for the labs in `scripts/lines` and `scripts/natlab`.
+//! A line between two TUN or TAP devices, for the lab in `scripts/lab`.
 //!
 //! Standard input and output are the devices, open for reading and writing without blocking. The
 //! argument is the path of a listening Unix socket. Each line of JSON from it sets the properties, and is
@@ -78,7 +78,7 @@ fn parse(line: &str) -> Option<LinkProfile> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let path = std::env::args_os().nth(1).ok_or("this program is started by scripts/lines.sh")?;
+    let path = std::env::args_os().nth(1).ok_or("this program is started by scripts/lab.sh line")?;
     let control = UnixStream::connect(path)?;
     let mut commands = BufReader::new(&control).lines();
 

@@ -1,5 +1,5 @@
 /**
- * Plays the film of a page in Chromium, and prints the state of its player ten times a second, for scripts/lines.
+ * Plays the film of a page in Chromium, and prints the state of its player ten times a second, for scripts/lab.
  *
  *     node viewer.js URL page|frame|stream|picture
  *     node viewer.js RELAY#SRC element

@@ -1,0 +1,1 @@
+"""Nodes behind real NATs. README.md describes the cases."""

@@ -1,0 +1,1 @@
+"""Benchmarks of a large server, which scripts/lab.sh scale runs."""

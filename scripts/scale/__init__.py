@@ -1,1 +1,0 @@
-"""Benchmarks of a large server, which scripts/scale.sh runs."""
