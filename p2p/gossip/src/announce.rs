@@ -22,7 +22,7 @@ pub enum AnnouncementError {
     /// Not the SCALE encoding of an announcement.
     #[error("the payload is not a valid content announcement")]
     Malformed,
-    /// An unsupported version (live chunks will have their own).
+    /// An unsupported version.
     #[error("unsupported announcement version {0}")]
     Version(u8),
 }

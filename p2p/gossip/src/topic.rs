@@ -34,7 +34,7 @@ impl Channel {
 pub enum Topic {
     /// Recipes for content, for use by other programs.
     Recipes,
-    /// Announcements of new content, and live chunks. The only topic of [`Channel::Bulk`].
+    /// Announcements of new content. The only topic of [`Channel::Bulk`].
     Video,
     /// Votes. Only keys bound to current validators may publish.
     Bft,
