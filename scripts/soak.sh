@@ -222,6 +222,15 @@ subtract_baseline() {
     awk 'FNR == NR { bare[FNR] = $2; next } FNR in bare { print $1, $2 - bare[FNR], $3 }' "$2" "$1"
 }
 
+# Growth per hour of the memory in the file $1, from the first flush of the database's log to the last. A flush is a
+# round in which the memory in the file $2 falls by 20 MB. Both are in the format of `least`. Nothing without two flushes.
+between_flushes() {
+    awk 'FNR == NR { if (before - $2 > 20 && FNR > last + 5) { last = FNR; first = first ? first : FNR }; before = $2; next }
+        FNR >= first && FNR < first + 3 && (!low || $2 < low) { low = $2; began = $1 }
+        FNR >= last && FNR < last + 3 && (!high || $2 < high) { high = $2; ended = $1 }
+        END { if (last > first) printf "%.3f", (high - low) / (ended - began) * 3600 }' "$2" "$1"
+}
+
 # Maximum of column $2 in the file $1, from second $3 on.
 largest() {
     awk -v column="$2" -v from="$3" '$1 >= from && $column > m { m = $column } END { print m + 0 }' "$1"
@@ -348,6 +357,8 @@ for name in validator relay; do
             least_mb_of_each_round: $least, least_mb_of_the_chain_alone: $bare}')
     result "soak.memory.$name" "$(slope "$dir/$name.beyond" 2 "$warm")" \
         "MB/h beyond a node that carries the chain alone" 3 "$detail"
+    whole=$(between_flushes "$dir/$name.least" "$dir/bare.least")
+    [ -z "$whole" ] || result "soak.process.$name" "$(jq -n "$whole / 3")" "MB/h, scaled to blocks of 3 s" 10 "{\"mb_per_h\": $whole}"
     detail=$(jq -cn --argjson most "$(largest "$samples" 3 "$warm")" '{most: $most}')
     result "soak.descriptors.$name" "$(slope "$dir/$name.least" 3 "$warm")" "descriptors/h" 5 "$detail"
 done
