@@ -65,7 +65,12 @@ impl<'a> Stores<'a> {
 
     /// Whether the node can serve nothing, since its only store has failed.
     pub(crate) fn has_failed(self) -> bool {
-        self.cache.is_none() && self.origin.is_some_and(|origin| !origin.disk().is_readable())
+        let is_gone = |origin: &Origin| {
+            let has_lost_all =
+                origin.content_count() == 0 && origin.lacks_earlier_contents() == Some(true);
+            has_lost_all || !origin.disk().is_readable()
+        };
+        self.cache.is_none() && self.origin.is_some_and(is_gone)
     }
 
     /// Like [`Self::manifest`], without waiting for a slow disk.

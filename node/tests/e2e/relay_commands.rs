@@ -61,11 +61,14 @@ async fn denied_films_stay_denied_after_restarts() {
     let shared = dir.path().join("shared.txt");
     let setup = Setup::dev(&["--super-node", "--rpc-methods=unsafe"]).with_settings("");
     let node = Node::start(&setup);
-    let one = node.publish_film("one", 100_000).await.id;
+    let film = node.publish_film("one", 100_000).await;
+    let one = film.id.clone();
     let two = node.publish_film("two", 100_000).await.id;
     assert_eq!(http_status(&node, &one).await, "200");
     relay(&node, &["deny", &one]).await;
     assert_eq!(http_status(&node, &one).await, "451");
+    let again = node.run(&["content", "publish", film.file.to_str().unwrap()]).await;
+    assert!(String::from_utf8_lossy(&again.stderr).contains("does not serve it"), "{again:?}");
     assert!(node.stop().1.success());
 
     // A line that is no entry, and a second list. Then both files are lost.

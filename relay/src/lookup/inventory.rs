@@ -64,7 +64,9 @@ impl Lookup {
         let Some(origin) = &self.origin else {
             return Ok(StoredPage { unfinished, ..StoredPage::default() });
         };
-        if !origin.knows_all_contents() || !origin.is_present() {
+        // The films of a disk that is missing since the start are in no list.
+        let is_complete = origin.lacks_earlier_contents() == Some(false);
+        if !is_complete || !origin.knows_all_contents() || !origin.is_present() {
             return Err(Refusal::Requests);
         }
 

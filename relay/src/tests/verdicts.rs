@@ -411,7 +411,13 @@ impl World {
 
     /// The first film that the keeper counts differently from the model.
     async fn wrong_count(&self) -> Option<usize> {
-        let gateway = self.keeper.as_ref().unwrap().relay.gateway().borrow().clone().unwrap();
+        let keeper = self.keeper.as_ref().unwrap();
+        // A node learns that a film is older than a denied account's when a viewer asks for it.
+        for film in &self.films {
+            plays(keeper, film).await;
+        }
+
+        let gateway = keeper.relay.gateway().borrow().clone().unwrap();
         let ids: Vec<_> = self.films.iter().map(Manifest::id).collect();
         let shares = gateway.kept(&ids).await.unwrap();
         (0..FILMS.len()).find(|film| (shares[*film] == WHOLE) != self.model.is_counted(*film))

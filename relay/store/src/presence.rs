@@ -35,6 +35,7 @@ pub async fn watch(origin: Arc<Origin>, problems: Problems, stop: CancellationTo
         let present = origin.content_count();
         let earlier: usize = json_file::load(file.clone()).await;
         was_missing = is_missing(was_missing, earlier, present);
+        origin.set_lacks_earlier_contents(was_missing);
         if !origin.disk().is_readable() {
             // The watch of the disk reports the cause.
         } else if was_missing {

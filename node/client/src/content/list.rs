@@ -11,8 +11,8 @@ use crate::{
     Error,
     api::{CountedContent, RegisteredContent, RegistrationState, StoredContent},
     catalogue::{Calendar, Film, Films, Terms},
-    parse_account, print_line,
-    rpc::{ClientArgs, Rpc},
+    parse_account, print_line, print_remark,
+    rpc::{ClientArgs, Rpc, answers::Problem},
     text::{count, day, escape, size},
     tx::Chain,
 };
@@ -34,6 +34,14 @@ pub struct List {
     node: ClientArgs,
 }
 
+/// Says that the node's list is not that of its disk. Older nodes report no problems.
+async fn warn_of_missing_disk(rpc: &Rpc) {
+    let problems = rpc.request::<Vec<Problem>>("node_v1_problems", rpc_params![]).await;
+    for problem in problems.iter().flatten().filter(|it| it.kind == "contents_missing") {
+        print_remark(format!("warning: {}: {}", escape(&problem.message), escape(&problem.cure)));
+    }
+}
+
 impl List {
     pub(super) async fn run(&self) -> Result<(), Error> {
         if let Some(account) = &self.publisher {
@@ -44,6 +52,7 @@ impl List {
             return self.run_all(&rpc).await;
         }
         let all = published(&rpc).await?;
+        warn_of_missing_disk(&rpc).await;
         if self.node.json {
             for content in &all {
                 print_line(serde_json::json!(content))?;

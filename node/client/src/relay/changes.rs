@@ -1,4 +1,4 @@
-//! `nsn-node relay purge`, `deny`, `drain` and `resume`.
+//! `nsn-node relay purge`, `deny`, `drain`, `resume` and `stay`.
 
 use std::time::{Duration, Instant};
 
@@ -181,12 +181,27 @@ pub(super) async fn resume(node: &ClientArgs) -> Result<(), Error> {
     Err(Error::Argument("the shard service does not serve again; see `nsn-node doctor`".into()))
 }
 
-/// Lets a leaving node take new films again.
-pub(super) async fn stay(node: &ClientArgs) -> Result<(), Error> {
-    let was_leaving: bool = node.rpc()?.call_recent("relay_v1_stay", rpc_params![]).await?;
-    let text =
-        if was_leaving { "the node takes new films again" } else { "the node was not leaving" };
-    node.print(json!({ "was_leaving": was_leaving }), text)
+/// `relay stay`.
+#[derive(Debug, Args)]
+pub struct Stay {
+    /// Take no new films again, so that `network remove` can go on.
+    #[arg(long)]
+    undo: bool,
+    #[command(flatten)]
+    node: ClientArgs,
+}
+
+impl Stay {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let rpc = self.node.rpc()?;
+        let was_leaving: bool = rpc.call_recent("relay_v1_stay", rpc_params![self.undo]).await?;
+        let text = match (self.undo, was_leaving) {
+            (true, _) => "the node is leaving, and takes no new films",
+            (false, true) => "the node takes new films again",
+            (false, false) => "the node was not leaving",
+        };
+        self.node.print(json!({ "was_leaving": was_leaving }), text)
+    }
 }
 
 #[cfg(test)]

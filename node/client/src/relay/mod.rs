@@ -10,7 +10,7 @@ use clap::Subcommand;
 use indicatif::DecimalBytes;
 
 use self::{
-    changes::{Deny, Drain, Purge},
+    changes::{Deny, Drain, Purge, Stay},
     pin::Pin,
 };
 use super::{Error, rpc::ClientArgs};
@@ -41,8 +41,8 @@ pub enum Command {
     /// Take new films again, although the node was unbound.
     ///
     /// After `network remove` or `peer unbind`, a node takes no uploads, publications or streams, since its machine
-    /// may be switched off. Binding it again has the same effect as this command.
-    Stay(ClientArgs),
+    /// may be switched off. This command does not stop the unbinding: bind the node again once that has ended.
+    Stay(Stay),
 }
 
 /// Traffic such as `5.00 TB`, in decimal units like the limits of network providers.
@@ -60,7 +60,7 @@ impl Command {
             Self::Deny(command) => command.run().await,
             Self::Drain(command) => command.run().await,
             Self::Resume(node) => changes::resume(node).await,
-            Self::Stay(node) => changes::stay(node).await,
+            Self::Stay(stay) => stay.run().await,
         }
     }
 }

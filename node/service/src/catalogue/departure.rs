@@ -87,11 +87,11 @@ impl Departure {
         is_leaving
     }
 
-    /// Clears the mark until the next unbinding. Returns whether it stood.
-    pub(crate) fn clear(&self) -> io::Result<bool> {
+    /// Clears the mark until the next unbinding, or lets it stand again. Returns whether it stood.
+    pub(crate) fn set_cleared(&self, is_cleared: bool) -> io::Result<bool> {
         let was_leaving = self.refresh();
         let mut marks = lock(&self.marks);
-        marks.current = marks.current.map(|mark| Mark { is_cleared: true, ..mark });
+        marks.current = marks.current.map(|mark| Mark { is_cleared, ..mark });
         self.save(&mut marks).map(|()| was_leaving)
     }
 

@@ -136,10 +136,10 @@ impl Catalogue {
         tokio::task::spawn_blocking(move || departure.refresh()).await.unwrap_or(false)
     }
 
-    /// Lets a leaving node take new films again. Returns whether it was leaving.
-    pub(crate) async fn stay(&self) -> io::Result<bool> {
+    /// Lets a leaving node take new films again, or takes that back. Returns whether it was leaving.
+    pub(crate) async fn set_staying(&self, stays: bool) -> io::Result<bool> {
         let departure = Arc::clone(&self.departure);
-        tokio::task::spawn_blocking(move || departure.clear()).await?
+        tokio::task::spawn_blocking(move || departure.set_cleared(stays)).await?
     }
 
     /// A reader of the finalised block if `is_required`, however far that lags behind the best one.

@@ -55,7 +55,7 @@ pub(crate) enum HandoverError {
     #[error("the node is not being unbound")]
     NotLeaving,
     #[error(
-        "the machine does not list its films: it is unreachable, drained, loading its index, older than version 0.4.0, or does not know that it is leaving"
+        "the machine does not list its films: it is unreachable, drained, loading its index, without the disk of its films, or older than version 0.4.0, or `relay stay` was run there"
     )]
     NoList,
     #[error(transparent)]

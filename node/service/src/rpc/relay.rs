@@ -167,9 +167,9 @@ documented! {
         async fn resume(&self) -> RpcResult<()>;
 
         /// Lets a node that has seen its own unbinding take new films again; false if it was not
-        /// leaving. Unsafe.
+        /// leaving. With `undo` it is leaving again, which fails if it was not unbound. Unsafe.
         #[method(name = "relay_v1_stay", with_extensions)]
-        async fn stay(&self) -> RpcResult<bool>;
+        async fn stay(&self, undo: Option<bool>) -> RpcResult<bool>;
     }
 }
 
@@ -347,10 +347,18 @@ impl RelayApiServer for RelayRpc {
         Ok(indexed_cache(&self.services.relay).await?.unpin_film(id).await)
     }
 
-    async fn stay(&self, ext: &Extensions) -> RpcResult<bool> {
+    async fn stay(&self, ext: &Extensions, undo: Option<bool>) -> RpcResult<bool> {
         check_if_safe(ext)?;
-        let cleared = self.services.catalogue.stay().await;
-        cleared.map_err(|error| failed(format!("cannot save that the node stays: {error}")))
+        let catalogue = &self.services.catalogue;
+        let stays = undo != Some(true);
+        let saved = catalogue.set_staying(stays).await;
+        let was_leaving = saved
+            .map_err(|error| failed(format!("cannot save whether the node stays: {error}")))?;
+
+        if !stays && !catalogue.is_leaving().await {
+            return Err(failed("this node was not unbound: `nsn-node network remove` does that"));
+        }
+        Ok(was_leaving)
     }
 
     async fn purge(&self, ext: &Extensions, blob: String) -> RpcResult<bool> {

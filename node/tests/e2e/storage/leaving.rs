@@ -127,12 +127,28 @@ async fn permission_to_switch_off_stays_true() {
     let answer = network.sign(Bob, &remove).await.unwrap();
     assert_eq!((&answer["needed"], &answer["only_copies"]), (&json!(true), &Value::Null));
 
-    let old = start(setup).await;
+    let old = start(setup.clone()).await;
     is_leaving(&old).await;
     assert!(stdout(old.run(&["relay", "stay"]).await).contains("takes new films"));
     old.publish_film("later.bin", 1_000).await;
     let said = network.say(Bob, &remove).await;
     assert!(said.contains("cannot know") && !said.contains(MAY_GO), "{said}");
+
+    stdout(old.run(&["relay", "stay", "--undo"]).await);
+    let answer = network.sign(Bob, &remove).await.unwrap();
+    assert_eq!(answer["only_copies"][0]["title"], "later.bin");
+
+    // It starts without the folder of its films.
+    let films = old.base.join("shards");
+    assert!(old.stop().1.success());
+    fs::rename(&films, films.with_extension("away")).unwrap();
+    let old = start(setup).await;
+    old.wait_problem("contents_missing").await;
+    let answer = network.sign(Bob, &remove).await.unwrap();
+    assert_eq!((&answer["needed"], &answer["only_copies"]), (&json!(true), &Value::Null));
+    let listed = old.run(&["content", "list"]).await;
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("has 0 contents"), "{listed:?}");
+    assert_eq!(curl(&old.url("/health").await, &[]).await.status, 503);
 }
 
 #[tokio::test(flavor = "multi_thread")]

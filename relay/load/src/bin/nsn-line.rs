@@ -78,7 +78,8 @@ fn parse(line: &str) -> Option<LinkProfile> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let path = std::env::args_os().nth(1).ok_or("this program is started by scripts/lab.sh line")?;
+    let path =
+        std::env::args_os().nth(1).ok_or("this program is started by scripts/lab.sh line")?;
     let control = UnixStream::connect(path)?;
     let mut commands = BufReader::new(&control).lines();
 

@@ -59,6 +59,16 @@ impl Origin {
         self.disk().is_readable() && !lock(&self.state).has_vanished
     }
 
+    /// Whether most contents of the last run are missing, as after a start without their disk. `None` until
+    /// [`presence::watch`](crate::presence::watch) has looked.
+    pub fn lacks_earlier_contents(&self) -> Option<bool> {
+        lock(&self.state).lacks_earlier
+    }
+
+    pub(crate) fn set_lacks_earlier_contents(&self, lacks: bool) {
+        lock(&self.state).lacks_earlier = Some(lacks);
+    }
+
     /// Whether the disk works.
     pub fn disk(&self) -> &DiskHealth {
         self.files.health()

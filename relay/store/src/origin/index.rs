@@ -113,6 +113,8 @@ pub(super) struct Index {
     bytes: u64,
     /// Whether the disk was gone at the last look.
     pub(super) has_vanished: bool,
+    /// Whether most contents of the last run are missing; `None` before the first look.
+    pub(super) lacks_earlier: Option<bool>,
     /// 50 MB for 100,000 contents.
     pub(super) contents: BTreeMap<ContentId, Content>,
     /// Resting replicas: since when they rest, and the blobs that they use.

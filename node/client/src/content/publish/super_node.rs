@@ -27,7 +27,7 @@ use crate::{
     api::PublishResult,
     print_remark,
     progress::{Bar, refreshing},
-    rpc::{ClientArgs, Rpc},
+    rpc::{ClientArgs, Rpc, answers::Shards},
     text::{count, escape, size},
 };
 
@@ -105,6 +105,11 @@ impl SuperNode {
             print_result(describe(item.file, &published))?;
         }
         let mut warnings = item.warnings.clone();
+        if self.is_denied(&published).await {
+            let warning = "this node does not serve it, since its deny list names the film or a part of its bytes";
+            print_remark(format!("warning: {warning}"));
+            warnings.push(warning.to_owned());
+        }
         let ends = tokio::select! {
             ends = Box::pin(self.register(item, &published, &mut warnings)) => ends?,
             () = interrupt.received() => return Err(Error::Interrupted(format!(
@@ -117,6 +122,19 @@ impl SuperNode {
         let file = item.file.display().to_string();
         let report = serde_json::json!(Report { file, published: &published, ends, warnings });
         Ok(Published { id: published.content_id, report })
+    }
+
+    /// Whether the node's deny list stops a film. An explanation may cost a lookup, so only a node with entries is asked.
+    async fn is_denied(&self, published: &PublishResult) -> bool {
+        let status = self.rpc.request::<Shards>("relay_v1_status", rpc_params![]).await;
+        if !status.is_ok_and(|it| it.denied.is_some_and(|denied| denied.contents > 0)) {
+            return false;
+        }
+
+        let params = rpc_params![&published.content_id];
+        let explained = self.rpc.request::<serde_json::Value>("relay_v1_explain", params).await;
+        let verdict = explained.as_ref().ok().and_then(|it| it.get("verdict")?.as_str());
+        matches!(verdict, Some("denied" | "blocked"))
     }
 
     /// Places a content into the inbox, on a thread of its own, and shows the progress of a copy.

@@ -105,7 +105,7 @@ impl Listing {
         }
         if self.unfinished > 0 {
             lines.push(format!(
-                "warning: uploads or streams that the machine has not finished: {}. `nsn-node upload revoke` there ends those of an invitation",
+                "warning: uploads or streams that the machine has not finished: {}. `nsn-node upload revoke` there ends those of an invitation, and a stream ends with its sender",
                 self.unfinished
             ));
         }
