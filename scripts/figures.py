@@ -105,6 +105,7 @@ COMPARISONS = [
     Row("line.versus.https.players_cpu", "their CPU time for a byte", "{:.1f} ns"),
     Row("line.versus.https.http1", "HTTPS downloads of these, with HTTP/1.1", "{:.0f} MB/s", is_in_readme=True),
     Row("line.versus.https.http1_cpu", "their CPU time for a byte", "{:.1f} ns"),
+    Row("line.versus.https.popular", "the same downloads from ten popular films", "{:.0f} MB/s"),
     Row("line.versus.https.http2", "HTTPS downloads with HTTP/2", "{:.0f} MB/s"),
     Row("line.versus.https.http2_cpu", "their CPU time for a byte", "{:.1f} ns"),
     Row("line.versus.idle.cpu", "an idle relay: CPU time in a second", "{:.1f} ms"),

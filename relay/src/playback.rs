@@ -12,6 +12,8 @@ use tokio_util::sync::CancellationToken;
 pub struct Playback {
     /// Shards to prefetch after the requested one; `warm.ahead` limits them too.
     pub shards_ahead: usize,
+    /// Whether the client has read the last shard so fast that it gets the next one in longer pieces.
+    pub is_fast: bool,
     left: CancellationToken,
     is_queued: Arc<AtomicBool>,
     /// The number of its requests that wait for a source.

@@ -1,6 +1,7 @@
 //! A content as one sequence of bytes: reads ranges of it from its shards.
 
 mod reader;
+mod speed;
 
 pub(crate) use reader::{ContentReader, SLOW_AFTER};
 

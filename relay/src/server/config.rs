@@ -130,11 +130,11 @@ pub struct Config {
     pub shed_retry_after: Duration,
     /// Memory for response bodies, in bytes. A blob counts from being read until it is
     /// acknowledged; of a blob read from a file at most `send_window` plus 2 MiB count, and 64 KiB
-    /// for a client over HTTP, which gets more only when its connection accepts it. Above 50 %
-    /// use, one client address (IPv6: one /64) may hold a sixteenth of it, a viewer bound to an
-    /// account a quarter; one blob is always allowed. When memory runs out, the largest holder
-    /// loses a blob that no request has joined for 5 s, or 5 s per MiB if that is longer. Default:
-    /// 256 MiB.
+    /// for a client over HTTP, which gets more only when its connection accepts it (128 KiB while it
+    /// reads faster than 80 Mbit/s). Above 50 % use, one client address (IPv6: one /64) may hold a
+    /// sixteenth of it, a viewer bound to an account a quarter; one blob is always allowed. When
+    /// memory runs out, the largest holder loses a blob that no request has joined for 5 s, or 5 s
+    /// per MiB if that is longer. Default: 256 MiB.
     #[schemars(extend("operator" = true, "follows_machine" = true))]
     pub body_memory: u64,
     /// Time a request waits for memory before it is refused as busy. Default: 1 s.

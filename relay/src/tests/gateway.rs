@@ -3,7 +3,7 @@
 use super::world::{Node, Role, blob, config, noise, shards_of, until};
 use crate::{
     BlobId, Refusal,
-    gateway::{BlobBody, Gateway, GatewayRequest, Refused},
+    gateway::{BlobBody, Gateway, GatewayRequest, Playback, Refused},
     wire::{Encoding, Priority, ServedFrom},
 };
 use std::{net::IpAddr, time::Duration};
@@ -45,6 +45,22 @@ async fn body_is_served_and_counted() {
     assert_eq!(origin.metrics.bytes_served_total.get(), 3_500_000);
     drop(client);
     assert_eq!(origin.metrics.viewer_connections.get(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fast_client_gets_longer_pieces() {
+    let origin = Node::start(Role::Origin, shards_of(1024 * 1024)).await;
+    let bytes = noise(1_000_000, 59);
+    let id = origin.publish_shard(&bytes).await;
+    let client = gateway(&origin).connect(ADDR).unwrap();
+    let mut playback = Playback::default();
+    for (is_fast, piece_len) in [(false, 64 * 1024), (true, 128 * 1024)] {
+        playback.is_fast = is_fast;
+        let mut body = client.get_part(get(id, None), &playback).await.unwrap();
+        let first = body.next().await.unwrap().unwrap().concat();
+        assert_eq!(first.len(), piece_len);
+        assert!([first, read(body).await.unwrap()].concat() == bytes);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

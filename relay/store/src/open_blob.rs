@@ -139,8 +139,8 @@ impl OpenBlob {
         let has_piece = is_whole && wanted >= GROUPS_PER_PIECE / 2;
         if has_piece && self.is_cached.load(Ordering::Relaxed) {
             // Lets other tasks run. Among them is the connection, which then sends what was read
-            // before while it is still in the processor's cache. A reader of less sends it itself.
-            if wanted == GROUPS_PER_PIECE {
+            // before while it is still in the processor's cache. A reader of one piece sends it itself.
+            if end.saturating_sub(first) > GROUPS_PER_PIECE {
                 yield_now().await;
             }
             if let Some(piece) = self.read_cached(first, wanted) {

@@ -1,6 +1,6 @@
 //! Reads ranges of a content shard by shard, and goes on from its position when a shard fails.
 
-use super::ReadError;
+use super::{ReadError, speed::Speed};
 use bytes::Bytes;
 use nsn_relay::{
     Refusal,
@@ -146,6 +146,8 @@ pub(crate) struct ContentReader {
     pieces: VecDeque<Bytes>,
     /// Whether the client has kept the response waiting since the last lookup.
     is_client_slow: bool,
+    /// How fast it has read since then.
+    speed: Speed,
     /// When the last piece was returned.
     returned_at: Option<Instant>,
     /// Whether the headers are sent, so that a failure can no longer get a status.
@@ -176,6 +178,7 @@ impl ContentReader {
             parts: VecDeque::new(),
             pieces: VecDeque::new(),
             is_client_slow: false,
+            speed: Speed::new(Instant::now()),
             returned_at: None,
             is_committed: false,
         };
@@ -244,13 +247,14 @@ impl ContentReader {
             self.look_ahead();
         }
         self.returned_at = Some(Instant::now());
-        Ok(self.pieces.pop_front())
+        Ok(self.pieces.pop_front().inspect(|piece| self.speed.add(piece.len())))
     }
 
     /// Looks the next shard up if the present one is near its end.
     fn look_ahead(&mut self) {
         if self.parts.len() <= 1 && self.parts.iter().all(|part| part.remaining() <= LOOK_AHEAD) {
             self.adapt_read_ahead();
+            self.playback.is_fast = self.speed.take_is_fast(Instant::now());
             self.look_up_next(Priority::Play);
         }
     }

@@ -27,6 +27,10 @@ use tokio_util::sync::CancellationToken;
 /// Maximum bytes that are read at once: what a TCP connection accepts as soon as it is writable.
 const PIECE: u32 = 64 * 1024;
 
+/// The same for a fast client, for which half as many reads and writes save a tenth of the CPU time. Longer pieces
+/// gain no more, since they leave the processor's cache before they are sent.
+const FAST_PIECE: u32 = 2 * PIECE;
+
 /// Value of the metrics' `way` label for these clients.
 const WAY: &str = "http";
 
@@ -173,8 +177,10 @@ impl GatewayClient {
         playback: Option<&Playback>,
     ) -> Result<BlobBody, Refused> {
         let GatewayRequest { id, range, encoding, priority, fill } = request;
-        let request = BlobRequest { id, range, encoding, fill, priority, file_buffer_len: PIECE };
         let ClientConnection { shared, viewer, .. } = &*self.0;
+        let is_fast = playback.is_some_and(|it| it.is_fast) && !shared.lookup.is_memory_scarce();
+        let file_buffer_len = if is_fast { FAST_PIECE } else { PIECE };
+        let request = BlobRequest { id, range, encoding, fill, priority, file_buffer_len };
         let mut log_entry = access::Entry::new(shared, Unit::Part, WAY, viewer, &request);
         match self.find(request, playback).await {
             Ok(mut body) => {
@@ -281,7 +287,7 @@ impl GatewayClient {
             Encoding::Raw => (first, end),
         });
         let encoder = BodyEncoder::new(hit.body, range, encoding).ok_or(Refusal::Range)?;
-        let encoder = encoder.with_max_read(PIECE);
+        let encoder = encoder.with_max_read(request.file_buffer_len);
         let length = encoder.length();
         let pieces = Pieces { max_len: usize::MAX, is_relayed: false };
         Ok(BlobBody {
@@ -329,7 +335,7 @@ impl BlobBody {
         self.spent
     }
 
-    /// The next verified bytes, when this client may send them: 64 KiB, and the hashes that verify
+    /// The next verified bytes, when this client may send them: 64 or 128 KiB, and the hashes that verify
     /// them if asked for. `None` at the end. If the call is cancelled, the body cannot be read any
     /// further.
     ///
