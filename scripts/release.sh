@@ -58,9 +58,9 @@ scripts/book.sh --markdown "$tree/doc"
 if [ -z "$program" ]; then
     scripts/setup.sh --build
     step "building nsn-node for production (cold: 60 to 90 minutes on 2 cores)"
-    cargo build --locked --profile production -p nsn-node
+    WASM_BUILD_TYPE=production cargo build --locked --profile dist -p nsn-node
     git diff --quiet HEAD || is_changed=yes
-    program="$CARGO_TARGET_DIR/production/nsn-node"
+    program="$CARGO_TARGET_DIR/dist/nsn-node"
 fi
 [ -x "$program" ] || die "not an executable: $program"
 [ -z "$chain" ] || jq -e .genesis "$chain" >/dev/null ||
