@@ -164,6 +164,11 @@ async fn commands_of_one_account_may_run_at_once() {
     sent.await;
     assert_eq!(balance(&node, &recipient).await, 43_225 * UNIT / 10);
 
+    // Alice is also root.
+    let from_root = ["root", "send", &address, "2"];
+    join_all([(); 2].map(async |()| signed(&node, &from_root, &alice).await.unwrap())).await;
+    assert_eq!(balance(&node, &recipient).await, 43_265 * UNIT / 10);
+
     // Both find that the film is not registered, and only one can register it.
     signed(&node, &["peer", "bind"], &alice).await.unwrap();
     signed(&node, &["storage", "register", "--units", "1"], &alice).await.unwrap();

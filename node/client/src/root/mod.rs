@@ -83,7 +83,11 @@ impl<'a> Root<'a> {
     pub async fn submit(&self, signer: &Signer, call: RuntimeCall) -> Result<Included, Error> {
         self.check(signer)?;
         let Some(group) = &self.group else {
-            return self.chain.submit_shared(signer, call, 0).await;
+            return match call {
+                // Each of two equal payments is reported as made, so each must be.
+                RuntimeCall::Balances(_) => self.chain.submit(signer, call, 0).await,
+                _ => self.chain.submit_shared(signer, call, 0).await,
+            };
         };
 
         let proposal = Proposal::read(self.chain, group, hash_of(&call), None).await?;
