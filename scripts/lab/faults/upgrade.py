@@ -1,4 +1,4 @@
-"""A network of the last release follows docs/upgrading.md while a viewer watches a film."""
+"""A network of the last release follows docs/upgrading.md while a film plays and an application sends messages."""
 
 import os
 import re
@@ -13,6 +13,7 @@ from programs import REPOSITORY, Browser, make_video
 from results import Result
 from sending import RELEASES, released_program
 
+from faults.application import Application
 from faults.club import REPAIR_TIME, Club
 from faults.films import Films
 from faults.machine import Machine
@@ -89,6 +90,7 @@ def run(lab: Lab) -> list[Result]:
     video = club.run(f"nsn-node content publish {file} --key-file one.key --rpc {one.url}").split()[-1]
     browser = Browser(lab.host(), f"{relay.url}/watch/{video}")
     browser.wait_playing()
+    application = Application(club.members)
     began = time.time()
 
     link_program(club.laptop.programs, os.environ["NSN_NODE"])
@@ -109,8 +111,10 @@ def run(lab: Lab) -> list[Result]:
     club.wait("the film from an upgraded relay", lambda: served() - before > MIN_SERVED)
     browser.wait_playing()
     stall = browser.longest_stall(began)
+    messages = application.finish()
 
     films.publish(3, one)
     films.play_all()
     club.wait_for_health()
-    return [Result("stall", stall, "s", at_most=5), Result("jump", browser.largest_jump(), "s of film", at_most=1)]
+    jump = browser.largest_jump()
+    return [Result("stall", stall, "s", at_most=5), Result("jump", jump, "s of film", at_most=1), *messages]
