@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(feature = "std")]
 mod wasm {
-    use std::{env, error::Error, ffi::OsStr, fs, path::PathBuf};
+    use std::{env, error::Error, ffi::OsStr, fs, os::unix::fs::symlink, path::PathBuf};
 
     /// File with the hash of the runtime's metadata. The test `metadata_hash_is_current` checks it.
     const METADATA_HASH: &str = "metadata-hash";
@@ -35,6 +35,12 @@ mod wasm {
         if env::var_os(HINT).is_none() {
             set_env(HINT, package.join(".."));
         }
+
+        // The builder gives the wasm the time of this file, which Cargo has moved. With a later time, the next
+        // build would compile the runtime and the node again. The link exists from the second run on.
+        let out = PathBuf::from(env::var("OUT_DIR")?);
+        let _ = symlink("run/invoked.timestamp", out.with_file_name("invoked.timestamp"));
+
         substrate_wasm_builder::WasmBuilder::build_using_defaults();
         Ok(())
     }

@@ -86,5 +86,5 @@ for pallet in "${pallets[@]}"; do
         --pallet "$pallet" --extrinsic '*' "${runs[@]}" --no-storage-info --no-median-slopes \
         "${writes[@]}" >&2
 done
-[ $check = yes ] || cargo_fmt -p nsn-runtime
+[ $check = yes ] || cargo fmt -p nsn-runtime
 say "done: ${pallets[*]}"

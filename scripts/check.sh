@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 nsn_env
-cargo_fmt --all --check
+cargo fmt --all --check
 scripts/quotes.py
 scripts/links.py
 scripts/figures.py

@@ -21,9 +21,6 @@ NSN_SETUP="$NSN_CACHE/setup"
 NSN_BIN="$NSN_CACHE/bin"
 [[ :$PATH: == *":$NSN_BIN:"* ]] || PATH="$NSN_BIN:$PATH"
 
-# Name of Debian's Rust as a rustup toolchain.
-NSN_DEBIAN_TOOLCHAIN=nsn-debian
-
 # Prints a message to standard error. Standard output is for results.
 say() {
     printf '%s\n' "$*" >&2
@@ -51,9 +48,9 @@ have() {
     command -v "$1" >/dev/null 2>&1
 }
 
-# Prints the rustup toolchain that setup.sh has selected. It need not exist.
+# Prints the rustup toolchain that setup.sh has selected, if any. It need not exist.
 chosen_toolchain() {
-    cat "$NSN_SETUP/toolchain" 2>/dev/null || echo "$NSN_DEBIAN_TOOLCHAIN"
+    cat "$NSN_SETUP/toolchain" 2>/dev/null || true
 }
 
 # Prints the folder with the sources of the standard library. With rustup, it is in the user's home folder.
@@ -91,35 +88,6 @@ nsn_env() {
     # rustup appends the host triple to the names of toolchains that it installed.
     if [ -n "$chosen" ] && compgen -G "$toolchains/$chosen*" >/dev/null; then
         export RUSTUP_TOOLCHAIN=$chosen
-    fi
-}
-
-# Prints the rustup toolchain to take rustfmt from, or an empty line for the current one. Fails if
-# no toolchain has rustfmt.
-rustfmt_toolchain() {
-    if cargo fmt --version >/dev/null 2>&1; then
-        echo
-        return
-    fi
-    local toolchain
-    have rustup || return 1
-    for toolchain in stable $(rustup toolchain list 2>/dev/null | awk '{ print $1 }'); do
-        if RUSTUP_TOOLCHAIN=$toolchain cargo fmt --version >/dev/null 2>&1; then
-            echo "$toolchain"
-            return
-        fi
-    done
-    return 1
-}
-
-# Runs `cargo fmt` with any available rustfmt.
-cargo_fmt() {
-    local toolchain
-    toolchain=$(rustfmt_toolchain) || die "there is no rustfmt" "scripts/setup.sh installs it."
-    if [ -n "$toolchain" ]; then
-        RUSTUP_TOOLCHAIN=$toolchain cargo fmt "$@"
-    else
-        cargo fmt "$@"
     fi
 }
 

@@ -9,11 +9,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/lib.sh
 
 # Prints the manifest of a package that depends on all of today's dependencies. In the workspace of a released
-# version, it gives them today's features, so that Cargo does not compile the whole SDK again.
+# version, it gives them today's features, so that Cargo does not compile the whole SDK again. jemalloc is left out,
+# since a workspace can have only one version of it.
 features_manifest() {
     printf '[package]\nname = "features"\nversion = "0.0.0"\nedition = "2024"\n[dependencies]\n'
     cargo metadata --locked --no-deps --format-version 1 | jq -r '
         [.packages[].dependencies[] | select(.source and .kind != "build" and (.optional | not))]
+        | map(select(.name | startswith("tikv-jemalloc") | not))
         | group_by(.name)[]
         | "\(.[0].name) = { version = \"\(.[0].req)\", default-features = \(any(.uses_default_features)),"
             + " features = \(map(.features[]) | unique) }"'

@@ -1,11 +1,5 @@
 #!/usr/bin/env bash
-# Compiles the workspace's own crates for tests: with Clippy, so that the build is also the lint run, and
-# linked by lld, which takes 2 s for nsn-node instead of 20. Cargo calls this as RUSTC_WORKSPACE_WRAPPER,
-# and keeps what it compiled apart for each path of this file. So two checkouts share the build of all
-# dependencies, but never take each other's crates. Other shells drop variables such as CARGO_BIN_EXE_nsn-node.
-lld="${XDG_CACHE_HOME:-$HOME/.cache}/nsn-node/setup/lld"
-case "$*" in
-    *wasm32*) ;;
-    *) [ ! -e "$lld/ld.lld" ] || set -- "$@" -Clink-arg=-fuse-ld=lld "-Clink-arg=-B$lld" ;;
-esac
+# Compiles the workspace's own crates for tests with Clippy, so that the build is also the lint run. Cargo calls this as
+# RUSTC_WORKSPACE_WRAPPER, and keeps what it compiled apart for each path of this file. So two checkouts share the build of
+# all dependencies, but never take each other's crates. Other shells drop variables such as CARGO_BIN_EXE_nsn-node.
 exec clippy-driver "$@"

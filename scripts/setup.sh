@@ -77,7 +77,6 @@ done
 
 system_packages "${!wanted[@]}"
 rust
-lld
 ! wants runner || runner
 ! wants deny || deny
 ! wants api || public_api

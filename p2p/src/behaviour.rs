@@ -1,5 +1,8 @@
 //! The network behaviours of the overlay's swarm.
 
+// `derive(NetworkBehaviour)` also passes on the events of behaviours that have none.
+#![allow(unreachable_code)]
+
 use crate::{
     Config, Deps, PeerId, Protocols, RunError, block_addrs,
     connections::{self, ConnectionGate},

@@ -1,14 +1,12 @@
 # shellcheck shell=bash
-# Installs Rust with the wasm target. It takes the first of these that it can get: the tested version by rustup, the
-# machine's own compiler if that is new enough, and Debian's packages. A `rust-toolchain.toml` would have no fallback.
+# Installs Rust with the wasm target. It takes the first of these that it can get: the tested version by rustup, or the
+# machine's own compiler if that is new enough. A `rust-toolchain.toml` would have no fallback.
 
 target=wasm32v1-none
 # The version that the project is tested with.
-rust_version=1.96.0
+rust_version=1.100.1
 # File that exists if rustup could not fetch that version.
 unavailable="$NSN_SETUP/rust-$rust_version-unavailable"
-# Debian's Rust packages, and the linker for wasm.
-debian_rust=(rustc-web cargo-web rust-web-src rust-web-llvm rust-web-clippy rustfmt-web lld-22)
 # Timeout of a rustup command in seconds.
 rustup_limit=600
 
@@ -161,33 +159,16 @@ prefer_tested_rust() {
 }
 
 # Installs with rustup: a new compiler unless the current one will do, and the wasm target. A mirror may
-# lack the target. Its libraries are then built from their sources, since Debian's compiler is much slower.
+# lack the target. Its libraries are then built from their sources.
 rust_by_rustup() {
     have rustup || install_rustup || return 1
-    # rustup cannot add anything to a linked toolchain.
-    if rust_is_new && [ "${RUSTUP_TOOLCHAIN:-}" != "$NSN_DEBIAN_TOOLCHAIN" ]; then
+    if rust_is_new; then
         attempt "rustup component add" limited rustup component add rust-src clippy rustfmt || return 1
     else
         install_tested_rust || return 1
     fi
     step "installing the target $target with rustup (30 MB, seconds to a minute)"
     attempt "rustup target add" limited rustup target add $target || install_wasm_libs
-}
-
-# Installs Debian's packages, and builds the libraries of the wasm target from their sources.
-rust_by_debian() {
-    apt_offers rustc-web || return 1
-    if [ ! -x /usr/bin/cargo ] || ! at_least "$(/usr/bin/rustc --version | awk '{ print $2 }')" \
-        "$(oldest_rust)" || [ ! -d /usr/lib/rustlib/src/rust/library ] || ! have ld.lld-22; then
-        apt_install "${debian_rust[@]}"
-    fi
-    if have rustup; then
-        rustup toolchain link "$NSN_DEBIAN_TOOLCHAIN" /usr >/dev/null 2>&1 ||
-            die "rustup could not link /usr as a toolchain" "Try: rustup toolchain link $NSN_DEBIAN_TOOLCHAIN /usr"
-        choose_toolchain "$NSN_DEBIAN_TOOLCHAIN"
-    fi
-    hash -r
-    rust_is_ready || install_wasm_libs
 }
 
 # Builds core, alloc and compiler_builtins for the wasm target into the directory $1.
@@ -221,7 +202,7 @@ install_wasm_libs() {
     step "building the libraries of $target with $(rustc --version) (about 20 seconds)"
     built=$(mktemp -d)
     build_wasm_libs "$built" || die "the libraries of $target could not be built" \
-        "This needs the sources of the standard library: package rust-web-src, or rustup component rust-src."
+        "This needs the sources of the standard library: rustup component add rust-src."
     # A toolchain of rustup belongs to the user, and must not get files of root.
     if ! mkdir -p "$to" 2>/dev/null || [ ! -w "$to" ]; then
         can_be_root "writing to $to" || die "only root can write to $to" "Run scripts/setup.sh as root."
@@ -232,8 +213,7 @@ install_wasm_libs() {
     $as_owner cp "$built"/lib{core,alloc,compiler_builtins}-*.rlib "$to/"
     $as_owner chmod a+r "$to"/*.rlib
     rm -rf "$built"
-    wasm_links || die "the libraries of $target do not link" \
-        "Check that rust-lld is installed, from the packages rust-web-llvm and lld-22."
+    wasm_links || die "the libraries of $target do not link" "Check that this Rust has rust-lld."
     [ -e "$NSN_SETUP/rust" ] || { mkdir -p "$NSN_SETUP" && : >"$NSN_SETUP/rust"; }
     remember_rust "$(rust_identity)"
 }
@@ -242,28 +222,15 @@ rust() {
     prefer_tested_rust
     rust_is_ready && return 0
     only_list "Rust $(oldest_rust) or later with the target $target" && return 0
-    { rust_by_rustup && rust_is_ready; } || rust_by_debian ||
+    { rust_by_rustup && rust_is_ready; } ||
         die "could not install Rust $(oldest_rust) or later with the target $target" \
             "$NSN_SETUP/attempts.log has the reasons. Install Rust as https://rustup.rs says, then run this again."
 }
 
-# Lets scripts/rustc.sh find Debian's lld, which the C compiler calls by a name without the version.
-lld() {
-    local to="$NSN_SETUP/lld/ld.lld"
-    ! is_checking && [ ! -e "$to" ] && have ld.lld-22 || return 0
-    mkdir -p "$NSN_SETUP/lld"
-    ln -sf "$(command -v ld.lld-22)" "$to"
-}
-
-# Installs the rustup component $1, or the Debian package $2.
+# Installs the rustup component $1.
 missing_component() {
     only_list "$1" && return 0
     step "installing $1 (seconds)"
-    if have rustup && [ "${RUSTUP_TOOLCHAIN:-}" != "$NSN_DEBIAN_TOOLCHAIN" ]; then
-        quietly "rustup component add" limited rustup component add "$1" ||
-            die "$1 could not be installed" "Try by hand: rustup component add $1"
-    else
-        apt_offers "$2" || die "no $1 found for this compiler" "Install it, then run this again."
-        apt_install "$2"
-    fi
+    quietly "rustup component add" limited rustup component add "$1" ||
+        die "$1 could not be installed" "Try by hand: rustup component add $1"
 }

@@ -2,19 +2,19 @@
 # Installs the tools of tests that do not come from the system's packages. None of them needs root.
 
 # Versions that compile with the minimum Rust version.
-nextest_version=0.9.143
-deny_version=0.20.2
+nextest_version=0.9.155
+deny_version=0.22.3
 mdbook_version=0.5.4
 # It must read the format of rustdoc's JSON that the tested Rust writes.
 public_api_version=0.52.0
 # The first version that can select tests by their group.
 oldest_nextest=0.9.133
-python_linters=(ruff==0.17.8 mypy==2.5.0)
+python_linters=(ruff==0.17.9 mypy==2.5.0)
 chain_npm_tools=(@substrate/api-sidecar@18.0.0 @subsquid/substrate-processor@8.5.1 @subsquid/substrate-runtime@2.0.1)
 chain_python_tool=substrate-interface==1.8.1
-oldest_node=20.19
+oldest_node=26
 # The version that is installed where the system has an older one, as Debian 12 and Ubuntu 24.04 do.
-node_version=20.20.2
+node_version=26.15.1
 
 # Installs the crate $1 in version $2, which takes $3 minutes. Further arguments are options of `cargo install`.
 cargo_install() {
@@ -31,8 +31,8 @@ runner() {
     local version
     version=$(cargo nextest --version 2>/dev/null | awk 'NR == 1 { print $2 }') || version=0
     at_least "$version" $oldest_nextest || cargo_install cargo-nextest $nextest_version 6
-    cargo clippy --version >/dev/null 2>&1 || missing_component clippy rust-web-clippy
-    rustfmt_toolchain >/dev/null || missing_component rustfmt rustfmt-web
+    cargo clippy --version >/dev/null 2>&1 || missing_component clippy
+    cargo fmt --version >/dev/null 2>&1 || missing_component rustfmt
 }
 
 deny() {

@@ -25,7 +25,7 @@ impl Site {
         let certificate = setup.base.with_extension("pem");
         let key = setup.base.with_extension("key");
         fs::write(&certificate, made.cert.pem()).unwrap();
-        fs::write(&key, made.key_pair.serialize_pem()).unwrap();
+        fs::write(&key, made.signing_key.serialize_pem()).unwrap();
 
         let address = format!("127.0.0.1:{}", free_port());
         let node = Node::start(&setup.with_settings(&format!(

@@ -47,7 +47,7 @@ async fn check_certificate(names: [&str; 2], settings: &str, host: Option<&str>)
     let setup = Setup::origin().with(&["--node-key", &hex::encode(NODE_KEY)]);
     let made = rcgen::generate_simple_self_signed(names.map(str::to_owned)).unwrap();
     let pem = setup.base.with_extension("pem");
-    fs::write(&pem, made.cert.pem() + &made.key_pair.serialize_pem()).unwrap();
+    fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
 
     let port = free_port();
     let node = Node::start(&setup.with_settings(&format!(

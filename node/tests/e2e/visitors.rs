@@ -37,7 +37,7 @@ impl Server {
         let setup = Setup::origin().with(args).with_settings(settings);
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         fs::write(setup.base.with_file_name("cert.pem"), made.cert.pem()).unwrap();
-        fs::write(setup.base.with_file_name("key.pem"), made.key_pair.serialize_pem()).unwrap();
+        fs::write(setup.base.with_file_name("key.pem"), made.signing_key.serialize_pem()).unwrap();
 
         let node = Node::start(&setup);
         let is_ready =

@@ -11,7 +11,7 @@
 use super::{Channel, Config, Topic, params::as_f64};
 use crate::PeerId;
 use libp2p::gossipsub::MessageId;
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 use std::time::{Duration, Instant};
 
 /// Time that a connection gets to take a whole send queue.

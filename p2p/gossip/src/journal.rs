@@ -47,8 +47,8 @@ pub(crate) fn read(folder: &Path) -> Vec<Record> {
         let mut bytes = Vec::new();
         let file = File::open(folder.join(name));
         let _ = file.and_then(|file| file.take(2 * FULL_BYTES).read_to_end(&mut bytes));
-        let decode = |mut record: &[u8]| Record::decode(&mut record).ok();
-        records.extend(bytes.chunks_exact(RECORD_BYTES).filter_map(decode));
+        let (whole, _) = bytes.as_chunks::<RECORD_BYTES>();
+        records.extend(whole.iter().filter_map(|it| Record::decode(&mut it.as_slice()).ok()));
     }
     records
 }

@@ -1,6 +1,6 @@
 //! Where hosts are, and how long a signal takes between them.
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{Rng, RngExt as _, seq::IndexedRandom};
 use std::{ops::Range, time::Duration};
 
 const EARTH_RADIUS_KM: f64 = 6371.0;

@@ -3,7 +3,7 @@
 //! A packet passes the sender's uplink, the delay between the two places, and the receiver's downlink.
 
 use crate::geography::Location;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddrV4},

@@ -1,7 +1,7 @@
 //! What the programs get as the system's entropy. It follows from the seed, so that a run can be repeated.
 
 use nsn_base::sync::lock;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::sync::Mutex;
 
 /// `None` until the first use.

@@ -39,7 +39,7 @@ use std::{
 
 use mock::*;
 use pallet_audits::{Counts, Current, Entry, Event, Report, tally};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
 const VALIDATORS: u64 = 100;

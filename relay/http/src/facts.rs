@@ -151,7 +151,7 @@ fn named(line: &str) -> Option<(ContentId, &str)> {
     let (id, extension) = address.split_once('.').unwrap_or((address, ""));
     let is_plain =
         extension.len() <= 8 && extension.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    Some((id.parse().ok()?, address)).filter(|_| is_plain)
+    is_plain.then_some((id.parse().ok()?, address))
 }
 
 async fn read_playlist(reading: &Reading, id: ContentId) -> Result<String, ReadError> {

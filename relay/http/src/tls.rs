@@ -369,7 +369,7 @@ mod tests {
         let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
         let files = CertificateFiles { certificate: dir.join("c.pem"), key: dir.join("k.pem") };
         fs::write(&files.certificate, made.cert.pem()).unwrap();
-        fs::write(&files.key, made.key_pair.serialize_pem()).unwrap();
+        fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
         files
     }
 
@@ -390,7 +390,7 @@ mod tests {
     fn names_are_those_that_clients_can_use() {
         let names = ["films.example", "*.films.example", "203.0.113.7", "2001:db8::7"];
         let made = rcgen::generate_simple_self_signed(names.map(str::to_owned)).unwrap();
-        let key = PrivateKeyDer::try_from(made.key_pair.serialize_der()).unwrap();
+        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
         let certificate = Certificate::new(vec![made.cert.der().clone()], key).unwrap();
         let (begin, end) = (certificate.not_before, certificate.not_after);
         let certificates = Certificates::default();

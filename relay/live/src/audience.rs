@@ -119,7 +119,7 @@ impl Audience {
 
     /// Followers for a relay that finds no place.
     pub fn some_followers(&self, rng: &mut impl Rng) -> Vec<PeerId> {
-        self.followers.keys().copied().choose_multiple(rng, NAMED_FOLLOWERS)
+        self.followers.keys().copied().sample(rng, NAMED_FOLLOWERS)
     }
 
     /// Number of viewers here and at the followers.

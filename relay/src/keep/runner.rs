@@ -122,7 +122,7 @@ impl Runner {
 
             let due = lock(&self.shared.state).plan.next_due().map(|due| self.clock.at(due));
             let due = due.filter(|_| is_indexed && self.checks.len() < MAX_CHECKS);
-            let list = Some(self.next_list).filter(|_| !self.follows(&self.view.borrow()));
+            let list = (!self.follows(&self.view.borrow())).then_some(self.next_list);
             tokio::select! {
                 () = next_view(&mut self.view) => {}
                 () = self.shared.origin.indexed(), if !is_indexed => {}

@@ -263,7 +263,7 @@ impl PacedBody {
     /// Waits until this viewer may send `bytes` more, and returns the time waited.
     async fn wait_for_turn(&mut self, bytes: u64) -> Duration {
         let Shared { pacer, circuit_pacer, uplink, metrics, .. } = &*self.shared;
-        let circuit_pacer = Some(&**circuit_pacer).filter(|_| self.pieces.is_relayed);
+        let circuit_pacer = self.pieces.is_relayed.then_some(&**circuit_pacer);
         let pacers =
             [circuit_pacer, Some(pacer), uses_uplink(self.viewer.addr).then_some(&uplink.pacer)];
         if pacers.iter().flatten().all(|pacer| pacer.is_unlimited()) {

@@ -89,7 +89,7 @@ impl Directory for Fake {
             return Box::pin(std::future::pending());
         }
         let decrement = |times: usize| times.checked_sub(1);
-        let found = match self.unreachable.fetch_update(SeqCst, SeqCst, decrement) {
+        let found = match self.unreachable.try_update(SeqCst, SeqCst, decrement) {
             Ok(_) => Err(DirectoryError {
                 reason: "no provider is reachable".to_owned(),
                 unreachable: found.iter().map(|source| source.peer).collect(),

@@ -29,7 +29,7 @@ use nsn_live::{
     sender::{first_head, push_part},
 };
 use nsn_media::rtmp;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     env,
     fmt::Debug,

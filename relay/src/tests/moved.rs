@@ -42,7 +42,7 @@ async fn start_forwarder_until(
                 }
                 Ok((length, _)) = far.recv_from(&mut response) => {
                     let decrement = |left: usize| left.checked_sub(1);
-                    if responses.fetch_update(Relaxed, Relaxed, decrement).is_err() {
+                    if responses.try_update(Relaxed, Relaxed, decrement).is_err() {
                         continue;
                     }
                     near.send_to(&response[..length], client.unwrap()).await.unwrap();

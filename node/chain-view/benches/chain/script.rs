@@ -11,7 +11,7 @@ use nsn_chain_view::{BlockRef, Chain, Heads, Metrics, ReadError};
 use nsn_types::Hash;
 use pallet_reputation_runtime_api::{Earned, OverlayKey, PeerChange, PeerEarned, Scores};
 use prometheus_endpoint::{PrometheusError, Registry};
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 
 /// Day of every block.
 pub(crate) const DAY: u16 = 100;

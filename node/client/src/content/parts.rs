@@ -42,7 +42,7 @@ impl PartsArgs {
             media_type(rpc, id).await.map(|it| is_playlist(&it))
         };
         let (mut ids, mut unread) =
-            (vec![id], Vec::from_iter(Some(id).filter(|_| is_playlist != Some(false))));
+            (vec![id], Vec::from_iter((is_playlist != Some(false)).then_some(id)));
         while let Some(playlist) = unread.pop() {
             let text = match Box::pin(read(rpc, playlist)).await {
                 Some(text) => text,

@@ -20,7 +20,6 @@ mod upkeep;
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -135,7 +134,7 @@ impl Work {
         }
     }
 
-    async fn work(&self) -> Result<Infallible, Error> {
+    async fn work(&self) -> Result<!, Error> {
         let account = Account::open(self)?;
         let folder = WorkFolder::open(&self.folder)?;
         let sandbox = Sandbox::new(self).await?;
@@ -147,12 +146,12 @@ impl Work {
             json!({ "event": "started", "account": address }),
             &format!("waiting for uploads, which the account {address} pays for"),
         );
-        Ok(worker.run().await)
+        worker.run().await
     }
 }
 
 impl Worker<'_> {
-    async fn run(&self) -> Infallible {
+    async fn run(&self) -> ! {
         let mut retries = HashMap::new();
         let films = repeat("cannot begin a film", POLL_INTERVAL, async || {
             self.finish_next_film(&mut retries).await
@@ -202,7 +201,7 @@ async fn repeat(
     failure: &str,
     interval: Duration,
     mut step: impl AsyncFnMut() -> Result<(), Error>,
-) -> Infallible {
+) -> ! {
     let mut last_error = None;
     let mut backoff = MIN_BACKOFF;
     loop {

@@ -27,7 +27,7 @@ use std::{
 use lru::LruCache;
 use nsn_p2p::OverlayKey;
 use nsn_relay::{BlobId, ContentId, Manifest};
-use rand::{Rng, seq::IndexedRandom as _};
+use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
 
 use super::{
     persistence,

@@ -13,7 +13,7 @@ use nsn_p2p::OverlayKey;
 use nsn_primitives::Hash;
 use nsn_relay::{ContentId, client::probe::ProbeFailure};
 use pallet_audits_runtime_api::{Duty, Report};
-use rand::Rng as _;
+use rand::RngExt as _;
 use sp_core::sr25519;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;

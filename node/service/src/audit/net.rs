@@ -172,7 +172,7 @@ impl AuditNetwork for ProbeNetwork {
             .iter()
             .filter(|peer| peer.addresses.iter().all(is_proof))
             .filter_map(|peer| peer.peer_id.parse().ok())
-            .choose_multiple(&mut rand::rng(), LINE_WITNESSES);
+            .sample(&mut rand::rng(), LINE_WITNESSES);
 
         let answers: FuturesUnordered<_> =
             witnesses.into_iter().map(|peer| overlay.peers.fresh_service_record(peer)).collect();

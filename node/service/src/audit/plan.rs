@@ -40,7 +40,7 @@ use std::{
 use nsn_p2p::OverlayKey;
 use nsn_relay::{ContentId, ShardId, client::probe::ProbeFailure};
 use pallet_audits_runtime_api::{Counts, DELIVERIES, Entry, MAX_COUNT, Subject};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 
 use super::assigned::Assigned;
 

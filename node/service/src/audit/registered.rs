@@ -4,7 +4,7 @@
 //! The draw depends only on the block before the window: a score changes only if most of a committee have
 //! found the relay.
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// Half of the draws are among this many newest registrations, which relays are most likely to have.
 const NEWEST: u32 = 32;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nsn_p2p::OverlayKey;
 use pallet_audits_runtime_api::{Duty, Entry, Report, Subject};
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 
 /// Number of blocks after which a report that is not on the chain is submitted again.
 const RESEND_AFTER: u32 = 2;

@@ -10,7 +10,7 @@ use codec::Encode as _;
 use futures::future::join_all;
 use nsn_client::root::sudo;
 use nsn_runtime::{Balance, RuntimeCall, UNIT};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
 use sp_io::hashing::blake2_256;
 use sp_keyring::{

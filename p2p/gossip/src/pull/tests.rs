@@ -14,7 +14,7 @@ use crate::{
 };
 use codec::{Decode, Encode};
 use proptest::prelude::{ProptestConfig, proptest};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use std::sync::Arc;
 
 /// The time that a frame takes.

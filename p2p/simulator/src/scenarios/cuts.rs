@@ -11,7 +11,7 @@ use nsn_testnet::bench::{
     report::{Failure, Outcomes},
     stats::real,
 };
-use rand::{Rng, rngs::StdRng, seq::index::sample};
+use rand::{RngExt, rngs::StdRng, seq::index::sample};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},

@@ -12,7 +12,7 @@ use nsn_testnet::bench::{
     report::{Failure, Outcome, Outcomes},
     stats::{real, rounded},
 };
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::interval;

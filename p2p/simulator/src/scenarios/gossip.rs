@@ -22,7 +22,7 @@ use nsn_testnet::{
         stamped, unix_now,
     },
 };
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
@@ -154,7 +154,7 @@ async fn on_stock(setup: Setup, options: &Options, settings: Settings) -> Result
 
     for (number, node) in nodes.iter().enumerate() {
         let others: Vec<_> = (0..nodes.len()).filter(|other| *other != number).collect();
-        let random = |count| others.choose_multiple(&mut rand::rng(), count).copied();
+        let random = |count| others.sample(&mut rand::rng(), count).copied();
         let distance = |other: &usize| kernel().internet.delay(hosts[number], hosts[*other]);
         let near =
             random(NEAR_CANDIDATES).min_by_key(distance).filter(|_| settings.name == NEAR.name);

@@ -206,7 +206,7 @@ async fn look_up(keys: std::ops::Range<usize>, seekers: &[Peer], rng: &mut StdRn
     let bytes_before = kernel().internet.traffic().bytes;
     let mut questions = Vec::new();
     for key in keys {
-        questions.extend(seekers.choose_multiple(rng, SEEKERS).map(|seeker| (seeker, key)));
+        questions.extend(seekers.sample(rng, SEEKERS).map(|seeker| (seeker, key)));
     }
     questions.shuffle(rng);
     let lookups = (0..).zip(questions).map(|(turn, (seeker, key))| async move {

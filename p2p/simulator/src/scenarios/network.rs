@@ -12,7 +12,7 @@ use nsn_testnet::{
     GENESIS, Node, StaticReputation,
     bench::{memory, net::cpu_us, report::Failure},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     io::{Write as _, stderr},
     path::PathBuf,

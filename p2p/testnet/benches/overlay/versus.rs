@@ -119,9 +119,7 @@ impl Load {
             let received = received.clone();
             let deliver = move |payload: &[u8]| received.message(payload);
             let node = gossipsub::Node::start(settings, self.address, deliver).await?;
-            nodes
-                .choose_multiple(&mut rand::rng(), settings.dials)
-                .for_each(|peer| node.dial(peer));
+            nodes.sample(&mut rand::rng(), settings.dials).for_each(|peer| node.dial(peer));
             nodes.push(node);
             sleep(START_PAUSE).await;
         }

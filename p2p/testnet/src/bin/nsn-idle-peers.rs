@@ -1,5 +1,8 @@
 //! Idle peers of stock libp2p, with which the lab in `scripts/lab` measures the cost of a connection.
 
+// `derive(NetworkBehaviour)` also passes on the events of behaviours that have none.
+#![allow(unreachable_code)]
+
 use clap::Parser;
 use futures::StreamExt;
 use libp2p::{

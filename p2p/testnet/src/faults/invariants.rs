@@ -65,7 +65,7 @@ pub(crate) async fn unfound(network: &mut Network) -> Vec<String> {
     let mut lookups = Vec::new();
     for provider in &sound {
         for (round, key) in provider.keys.iter().enumerate() {
-            for seeker in sound.choose_multiple(&mut network.rng, SEEKERS) {
+            for seeker in sound.sample(&mut network.rng, SEEKERS) {
                 lookups.push(async move {
                     let found = seeker.node()?.overlay.dht.find_providers(*key, 1).await;
                     (found != Ok(vec![provider.identity.peer_id()])).then(|| {

@@ -8,7 +8,7 @@ use super::{
 };
 use nsn_base::AutoSwitch;
 use nsn_p2p::{Config, Identity, dht::Key, gossip::Topic};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 

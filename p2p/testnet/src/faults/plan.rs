@@ -2,7 +2,7 @@
 
 use nsn_p2p::{Standing, gossip::Topic};
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     rngs::StdRng,
     seq::{IndexedRandom, IteratorRandom},
 };
@@ -145,7 +145,7 @@ fn round(rng: &mut StdRng, nodes: usize) -> Round {
 fn last_round(rng: &mut StdRng, nodes: usize) -> Round {
     let larger = rng.random_range(SMALLEST_SIDE..=nodes / 2);
     let size = if rng.random() { SMALLEST_SIDE } else { larger };
-    let mut faults = vec![Fault::Split((BOOTNODES..nodes).choose_multiple(rng, size))];
+    let mut faults = vec![Fault::Split((BOOTNODES..nodes).sample(rng, size))];
 
     let is_quiet: bool = rng.random();
     if !is_quiet {
@@ -159,7 +159,7 @@ fn last_round(rng: &mut StdRng, nodes: usize) -> Round {
 
 fn fault(rng: &mut StdRng, nodes: usize, author: usize) -> Fault {
     let size = rng.random_range(1..nodes / 2);
-    let some = (0..nodes).filter(|node| *node != author).choose_multiple(rng, size);
+    let some = (0..nodes).filter(|node| *node != author).sample(rng, size);
 
     match rng.random_range(0..8) {
         0 => Fault::Split(some),

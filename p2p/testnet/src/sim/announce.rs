@@ -13,7 +13,7 @@ use crate::dht::{
     lookup::{End, Goal},
     rpc::KadQuery,
 };
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 
 /// Virtual time for which the node announces.

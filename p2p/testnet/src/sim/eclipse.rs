@@ -6,7 +6,7 @@ use super::{
     world::World,
 };
 use crate::dht::{Key, keyspace::Point, lookup::Outcome};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! measured, so that the median round trip is about 60 ms, and one in a hundred takes more than 130
 //! ms.
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use std::{f64::consts::TAU, time::Duration};
 
 /// Side of the square that contains the nodes, in milliseconds of round-trip time.

@@ -14,7 +14,7 @@ use crate::{
         rpc::KadQuery,
     },
 };
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 use std::{convert::Infallible, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Pregenerated keys of an attacker, from which it selects those closest to its target.
 
 use crate::{dht::keyspace::Point, identity::peer_id_of};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::LazyLock;
 
 /// The keys, sorted by their points. They take 34 MB, and are generated once with a seed of their

@@ -12,7 +12,7 @@ use crate::{
 };
 use libp2p::multiaddr::Protocol;
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     rngs::StdRng,
     seq::{IteratorRandom, SliceRandom, index},
 };

@@ -1,6 +1,6 @@
 //! The storage nodes of the simulation, their lines and their outages.
 
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 
 use crate::chain::WINDOWS;
 

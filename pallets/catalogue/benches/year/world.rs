@@ -9,7 +9,7 @@ use nsn_placement::{
 };
 use pallet_audits::{Counts, DELIVERIES};
 use pallet_catalogue_runtime_api::{GIB, UNIT_BYTES};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     chain::{self, AUDITORS, Catalogue, WINDOWS},

@@ -156,7 +156,7 @@ mod tests {
     /// Both ends of a TLS connection over a pipe of so many bytes.
     async fn connect(pipe: usize) -> (TlsStream<DuplexStream>, client::TlsStream<DuplexStream>) {
         let made = rcgen::generate_simple_self_signed(["relay".to_owned()]).unwrap();
-        let key = made.key_pair.serialize_der().try_into().unwrap();
+        let key = made.signing_key.serialize_der().try_into().unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
 

@@ -478,7 +478,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let made = rcgen::generate_simple_self_signed(["films.example".to_owned()]).unwrap();
         write_secret(&dir.path().join("certificate.pem"), made.cert.pem().as_bytes()).unwrap();
-        write_secret(&dir.path().join("key.pem"), made.key_pair.serialize_pem().as_bytes())
+        write_secret(&dir.path().join("key.pem"), made.signing_key.serialize_pem().as_bytes())
             .unwrap();
         write_secret(&dir.path().join("names"), b"films.example").unwrap();
         let client = |name: &str| {

@@ -45,7 +45,7 @@ pub(crate) fn settings(dir: &Path) -> (nsn_http::Config, PathBuf) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (certificate, key) = (dir.join("chain.pem"), dir.join("key.pem"));
     fs::write(&certificate, made.cert.pem()).unwrap();
-    fs::write(&key, made.key_pair.serialize_pem()).unwrap();
+    fs::write(&key, made.signing_key.serialize_pem()).unwrap();
     let config = nsn_http::Config {
         https_listen_addr: Some(([127, 0, 0, 1], 0).into()),
         certificate: Some(certificate.clone()),

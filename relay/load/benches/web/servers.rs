@@ -32,7 +32,7 @@ impl Servers {
         let ca = folder.path().join("chain.pem");
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
         fs::write(&ca, made.cert.pem())?;
-        fs::write(folder.path().join("key.pem"), made.key_pair.serialize_pem())?;
+        fs::write(folder.path().join("key.pem"), made.signing_key.serialize_pem())?;
         fs::write(folder.path().join("film.mp4"), film)?;
         let nginx = Nginx::start(folder.path(), "film.mp4")?;
         let origin = Node::origin(config()).await?;

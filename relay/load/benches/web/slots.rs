@@ -26,7 +26,7 @@ pub(crate) fn run(quick: bool) -> Outcomes {
     let (ca, settings) = (dir.path().join("chain.pem"), dir.path().join("node.toml"));
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     fs::write(&ca, made.cert.pem())?;
-    fs::write(dir.path().join("key.pem"), made.key_pair.serialize_pem())?;
+    fs::write(dir.path().join("key.pem"), made.signing_key.serialize_pem())?;
     let (port, root) = (free_port(), dir.path().display());
     let text = format!(
         "[http]\nlisten_addr = \"127.0.0.1:0\"\nhttps_listen_addr = \"127.0.0.1:{port}\"\n\

@@ -3,7 +3,7 @@
 //! The simulation of congestion control, the [`DelayProxy`](crate::delay_proxy::DelayProxy) and the
 //! program `nsn-line` all use it, since not every kernel has netem.
 
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::time::{Duration, Instant};
 
 /// Further delay of a reordered packet.

@@ -5,7 +5,6 @@
 
 use std::{
     fs, io,
-    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{Arc, Mutex},
@@ -14,7 +13,7 @@ use std::{
 use codec::{Decode, DecodeAll as _, Encode};
 use nsn_base::sync::lock;
 use nsn_primitives::Hash;
-use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable, TableDefinition};
+use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use sp_panic_handler::AbortGuard;
 
 /// Version of the format. A file of another version is built again.
@@ -265,7 +264,7 @@ impl Entry<'_> {
 impl<'a> View<'a> {
     pub(crate) fn get<T: Decode>(self, key: &[u8]) -> Result<Option<T>, Error> {
         let found = match self.0 {
-            Transaction::Read(table) => ReadableTable::get(table, key),
+            Transaction::Read(table) => table.get(key),
             Transaction::Write(table) => table.get(key),
         };
         found.map_err(failure)?.map(|found| decode(found.value())).transpose()
@@ -277,10 +276,10 @@ impl<'a> View<'a> {
         first: &[u8],
         end: &[u8],
     ) -> Result<impl DoubleEndedIterator<Item = Result<Entry<'a>, Error>> + use<'a>, Error> {
-        let keys = (Bound::Included(first), Bound::Excluded(end));
+        let keys = first..end;
         let entries = match self.0 {
-            Transaction::Read(table) => ReadableTable::range::<&[u8]>(table, keys),
-            Transaction::Write(table) => table.range::<&[u8]>(keys),
+            Transaction::Read(table) => table.range(keys),
+            Transaction::Write(table) => table.range(keys),
         };
         Ok(entries
             .map_err(failure)?

@@ -9,7 +9,7 @@ use crate::{
 };
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -147,7 +147,7 @@ async fn read(
     let mut rng = StdRng::seed_from_u64(number.into());
     let next_action = |rng: &mut StdRng| {
         let wait = play.act_every.seconds().mul_f64(rng.random_range(0.5..1.5));
-        Some(Instant::now() + wait).filter(|_| !wait.is_zero())
+        (!wait.is_zero()).then(|| Instant::now() + wait)
     };
     let actions = [Action::Pause, Action::Seek, Action::Leave];
     let mut actions = actions.into_iter().cycle().skip(index / play.url.len() % actions.len());

@@ -45,7 +45,7 @@ async fn play(path: &str, options: &str) -> Value {
     let ca = folder.path().join("ca.pem");
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     std::fs::write(&ca, made.cert.pem()).unwrap();
-    let key = PrivatePkcs8KeyDer::from(made.key_pair.serialize_der());
+    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -9,7 +9,7 @@ use frame_support::{
 use nsn_primitives::{AccountId, catalogue::LinkTarget};
 use nsn_runtime::{Balances, Catalogue, Runtime, RuntimeCall, RuntimeOrigin, System};
 use pallet_catalogue::{Call, LateEvents, Settings, Sizes, Spared};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use sp_core::storage::Storage;
 use sp_runtime::traits::Dispatchable as _;
 
