@@ -99,7 +99,7 @@ case "${1:-}" in
     worker-short)
         enter_copy relay/web
         npm run --silent pretest:worker
-        NODE_OPTIONS=--experimental-websocket node_tests test/worker/main.js 'an upload is converted, registered and retired'
+        node_tests test/worker/main.js 'an upload is converted, registered and retired'
         exit
         ;;
     ways)

@@ -13,9 +13,7 @@ await build({ ...common, entryPoints: ['src/worker.ts'], format: 'iife', outfile
 
 const withLibraries = { ...common, format: 'esm', splitting: true, metafile: true, outdir: 'dist' };
 await build({ ...withLibraries, entryPoints: { publish: 'src/publish/index.ts' }, chunkNames: 'publish-[hash]' });
-// `ws` is no module.
-const banner = { js: "import { createRequire } from 'node:module'; const require = createRequire(import.meta.url);" };
-const { metafile } = await build({ ...withLibraries, entryPoints: { cli: 'src/cli/main.ts' }, chunkNames: 'cli-[hash]', platform: 'node', banner });
+const { metafile } = await build({ ...withLibraries, entryPoints: { cli: 'src/cli/main.ts' }, chunkNames: 'cli-[hash]', platform: 'node' });
 
 // The command contains all libraries that `publish` does.
 const libraries = new Set(Object.keys(metafile.inputs).flatMap((path) => /^.*node_modules\/(@[^/]+\/)?[^/]+/.exec(path)?.[0] ?? []));

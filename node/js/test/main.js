@@ -63,8 +63,8 @@ const example = (node, name, ...args) => run(node, 'node', join(EXAMPLES, name),
 async function startPeer(context, genesis, id, file) {
     const { listen_addrs: addresses, peer_id: peerId } = await relay.call('p2p_v1_status');
     const address = `${addresses.find((it) => it.includes('/tcp/'))}/p2p/${peerId}`;
-    const program = ['--import', join(import.meta.dirname, 'node20.js'), join(EXAMPLES, 'libp2p/peer.js')];
-    const peer = spawn('node', [...program, genesis, address, id, file], { stdio: ['ignore', 'pipe', 'inherit'] });
+    const program = join(EXAMPLES, 'libp2p/peer.js');
+    const peer = spawn('node', [program, genesis, address, id, file], { stdio: ['ignore', 'pipe', 'inherit'] });
     context.after(() => peer.kill());
 
     const lines = createInterface({ input: peer.stdout })[Symbol.asyncIterator]();

@@ -200,12 +200,6 @@ class Session {
     }
 }
 
-/** Node.js has a WebSocket of its own only from version 22. */
-async function webSocketClass(): Promise<typeof WebSocket> {
-    if ('WebSocket' in globalThis) return WebSocket;
-    return (await import('ws')).default as unknown as typeof WebSocket;
-}
-
 /** The connection to a node. */
 export class Connection {
     readonly #url: URL;
@@ -246,10 +240,9 @@ export class Connection {
     /** Waits until the node is connected, for at most `milliseconds` and one attempt. */
     async opened(milliseconds = Infinity): Promise<void> {
         const deadline = performance.now() + milliseconds;
-        const Socket = await webSocketClass();
         for (;;) {
             if (this.#isClosed) throw closedError();
-            if (!this.#session || this.#session.hasEnded) this.#session = new Session(new Socket(this.#url));
+            if (!this.#session || this.#session.hasEnded) this.#session = new Session(new WebSocket(this.#url));
 
             const session = this.#session;
             if ((await session.opened) && !session.hasEnded) return;

@@ -4,12 +4,10 @@ import { Keyring } from '@polkadot/api';
 import { cryptoWaitReady } from '@polkadot/util-crypto';
 import { getTxCreator, withMetadataHash } from 'polkadot-api/tx-creator';
 import { createWsClient } from 'polkadot-api/ws';
-import { WebSocket } from 'ws';
 
 const [address, blocks] = process.argv.slice(2);
 await cryptoWaitReady();
-// Browsers and Node.js 22 have a WebSocket of their own.
-const client = createWsClient(address, { websocketClass: WebSocket });
+const client = createWsClient(address);
 const api = client.getUnsafeApi();
 const alice = new Keyring({ type: 'sr25519' }).addFromUri('//Alice');
 

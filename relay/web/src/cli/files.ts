@@ -23,7 +23,7 @@ export const store: Store = {
     },
 };
 
-/** Unlike `openAsBlob` of Node.js 20, this reads files above 4 GiB. */
+/** Opens a film. Its slices fail with the name of the file if that changes meanwhile. */
 export async function openFile(path: string): Promise<FilmFile> {
     const file = await open(path);
     const before = await file.stat();

@@ -3,7 +3,6 @@
 
 import { createInterface } from 'node:readline/promises';
 import { parseArgs } from 'node:util';
-import { WebSocket } from 'ws';
 import { publish, type Price, type Progress } from '../publish/index.js';
 import { openFile, openSubtitles, readAccount, store } from './files.js';
 
@@ -121,9 +120,6 @@ async function main(): Promise<number> {
     console.log(`${printable(link)}\n${printable(id)}`);
     return 0;
 }
-
-// Node.js 20 has none.
-if (!('WebSocket' in globalThis)) Object.assign(globalThis, { WebSocket });
 
 const status = await main().catch((error: unknown) => {
     console.error(`${CLEAR_LINE}Error: ${printable(error instanceof Error ? error.message : String(error))}`);

@@ -24,11 +24,9 @@ export interface Transport {
 
 /** The transports for an address, in the order in which they are tried. A proxy at an HTTP address may pass on only WebSockets. */
 export function transportsOf(address: string): Transport[] {
-    const hasSockets = 'WebSocket' in globalThis;
-    if (/^https?:/i.test(address)) return [new PostTransport(address), ...(hasSockets ? [new SocketTransport(address)] : [])];
+    if (/^https?:/i.test(address)) return [new PostTransport(address), new SocketTransport(address)];
 
     if (!/^wss?:/i.test(address)) throw new RangeError(`the address ${address} is invalid: begin it with https:// or wss://`);
-    if (!hasSockets) throw new RangeError(`cannot open ${address} without WebSocket: use an https:// address, or Node.js 22`);
     return [new SocketTransport(address)];
 }
 
