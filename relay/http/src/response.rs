@@ -105,6 +105,7 @@ pub(crate) fn common_headers(headers: &mut HeaderMap) {
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 }
 
+/// The value of a header. It may have letters beyond ASCII, since clients such as curl send them in a URL unescaped.
 pub(crate) fn header(value: &str) -> Result<HeaderValue, Failure> {
-    HeaderValue::from_str(value).map_err(|_| Failure::Internal)
+    HeaderValue::from_bytes(value.as_bytes()).map_err(|_| Failure::Internal)
 }

@@ -4,11 +4,11 @@ use crate::{
     client::Client,
     handlers::{Front, content::is_only_if_cached},
     partners::Urgency,
-    response::{ResponseBody, failure::Failure, text},
+    response::{ResponseBody, failure::Failure, header, text},
     route::{FilmRef, LivePath, Page, Route, query, route},
 };
 use http::{
-    HeaderValue, Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode,
     header::{LOCATION, RANGE},
 };
 use nsn_base::address::SourcePrefix;
@@ -103,7 +103,7 @@ impl Front {
         // Browsers keep a fragment unless the new address has one. This drops a key behind the wrong path.
         let is_player = matches!(route(request.uri()), Ok(Route::Page(Page::Player { .. })));
         let fragment = if is_player { "#" } else { "" };
-        let location = HeaderValue::try_from(format!("{partner}/{path}?{query}{fragment}")).ok()?;
+        let location = header(&format!("{partner}/{path}?{query}{fragment}")).ok()?;
 
         let mut response =
             text(StatusCode::TEMPORARY_REDIRECT, &format!("{partner} serves it now"));

@@ -66,7 +66,7 @@ async fn absurd_headers_get_the_right_status() {
         (get(&film, &format!("range: bytes={}", ranges(10_000))), 416),
         (get(&film, &format!("range: bytes={}-", "9".repeat(1000))), 416),
         (get(&film, &"a: b\r\n".repeat(10_000)), 431),
-        (get(&format!("/{}", "a".repeat(70_000)), ""), 431),
+        (get(&format!("/{}", "a".repeat(1_000_000)), ""), 431),
         (get(&film, "a\0b: c"), 400),
         ("\u{1}\u{2}\u{3}\r\n\r\n".into(), 400),
     ] {

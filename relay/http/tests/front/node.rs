@@ -324,7 +324,7 @@ impl Node {
         let url = format!("http://{}{path}", self.status.http.unwrap());
         let mut request = Request::builder().method(method).uri(url);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         self.client.request(request.body(Empty::new()).unwrap()).await.unwrap()
     }
