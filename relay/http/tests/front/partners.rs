@@ -127,6 +127,7 @@ async fn draining_node_serves_the_page_and_its_partner_the_video() {
     gateway.drain_by(Instant::now() + Duration::from_secs(3600));
     assert_shows_links(first, *film).await;
     assert_eq!(status(first, video).await, 307);
+    assert_eq!(status(first, &format!("{video}?download=Zoë")).await, 307);
     assert!(body(relay.get(video, &[]).await).await == noise(FILM_LEN));
 
     drop(viewer);
