@@ -11,6 +11,7 @@ NAMED: dict[str, Case] = {
     **{f"versus.film.{it}pct": partial(films.cold_film, Line(50, 100, it)) for it in (0, 1)},
     "versus.far_source": films.far_source,
     **{f"versus.connections.{it}": partial(connections.cost, it) for it in ("quic", "tcp")},
-    "versus.https": https.serving,
+    "versus.https": https.downloads,
+    "versus.players": https.players,
     "versus.idle": idle.cost,
 }

@@ -163,7 +163,8 @@ def start_servers(lab: Lab) -> dict[str, Server]:
     return servers
 
 
-def downloads(servers: dict[str, Server]) -> list[Result]:
+def downloads(lab: Lab) -> list[Result]:
+    servers = start_servers(lab)
     # The relay opens its files for the first time.
     servers[OWN].download([])
 
@@ -183,16 +184,14 @@ def downloads(servers: dict[str, Server]) -> list[Result]:
     return [*results, over_highest("popular", "MB/s", popular, POPULAR_LEAD)]
 
 
-def players(servers: dict[str, Server]) -> list[Result]:
+def players(lab: Lab) -> list[Result]:
     """Only the setting of nginx that takes the least CPU time is tried with more players."""
+    servers = start_servers(lab)
+    servers[OWN].download([])
+
     first = {side: server.play(FIRST_PLAYERS) for side, server in servers.items()}
     best = min(NGINX_SETTINGS, key=lambda side: first[side].ns_per_byte)
     return [
-        over_lowest("players_cpu", "ns a byte", {side: run.ns_per_byte for side, run in first.items()}),
-        over_highest("players", "players", {side: servers[side].capacity(first[side]) for side in (OWN, best)}),
+        over_lowest("cpu", "ns a byte", {side: run.ns_per_byte for side, run in first.items()}),
+        over_highest("count", "players", {side: servers[side].capacity(first[side]) for side in (OWN, best)}),
     ]
-
-
-def serving(lab: Lab) -> list[Result]:
-    servers = start_servers(lab)
-    return downloads(servers) + players(servers)
