@@ -48,6 +48,8 @@ struct State {
     is_unreadable: bool,
     lacks_finality: bool,
     takedowns: watch::Sender<Arc<Takedowns>>,
+    /// The manifests that the index of each node has saved.
+    manifests: HashMap<(PeerId, ContentId), Manifest>,
     /// Number of the calls of [`Catalogue::content`].
     reads: usize,
     subscribers: Vec<broadcast::Sender<Arc<[RegisteredContent]>>>,
@@ -56,6 +58,7 @@ struct State {
 
 /// The chain as one node sees it.
 struct SeenBy {
+    peer: PeerId,
     chain: Chain,
     view: watch::Receiver<Arc<CatalogueView>>,
 }
@@ -96,7 +99,7 @@ impl Chain {
         let mut state = lock(&self.0);
         state.views.push((peer, sender));
         state.changed();
-        Arc::new(SeenBy { chain: self.clone(), view })
+        Arc::new(SeenBy { peer, chain: self.clone(), view })
     }
 
     pub(super) fn set_address(&self, peer: PeerId, addr: SocketAddr) {
@@ -257,7 +260,7 @@ impl Catalogue for SeenBy {
     }
 }
 
-/// An index that is always current, and saves nothing.
+/// An index that is always current, and saves only manifests.
 impl CatalogueIndex for SeenBy {
     fn takedowns(&self) -> watch::Receiver<Arc<Takedowns>> {
         lock(&self.chain.0).takedowns.subscribe()
@@ -286,11 +289,12 @@ impl CatalogueIndex for SeenBy {
         })
     }
 
-    fn manifest(&self, _: ContentId) -> BoxFuture<'_, Option<Manifest>> {
-        Box::pin(ready(None))
+    fn manifest(&self, id: ContentId) -> BoxFuture<'_, Option<Manifest>> {
+        Box::pin(ready(lock(&self.chain.0).manifests.get(&(self.peer, id)).cloned()))
     }
 
-    fn save_manifest(&self, _: Manifest) -> BoxFuture<'_, ()> {
+    fn save_manifest(&self, manifest: Manifest) -> BoxFuture<'_, ()> {
+        lock(&self.chain.0).manifests.insert((self.peer, manifest.id()), manifest);
         Box::pin(ready(()))
     }
 

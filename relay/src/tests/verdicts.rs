@@ -12,8 +12,10 @@ use crate::{
     BlobId, Config, ContentState, Manifest, Phase, Takedowns,
     gateway::GatewayRequest,
     live::live_id,
+    verdict::Verdict,
     wire::{Encoding, Priority, WHOLE},
 };
+use libp2p::identity::Keypair;
 use rand::{prelude::*, rngs::StdRng};
 use std::{
     collections::BTreeSet,
@@ -129,12 +131,16 @@ impl Model {
         (plays(true) == plays(false)).then(|| plays(true))
     }
 
+    /// Whether an order names a film or one of its publishers.
+    fn has_order(&self, film: usize) -> bool {
+        self.denied.contains(&film)
+            || self.barred.contains(&film)
+            || self.denied_since(film).is_some()
+    }
+
     /// Ends the pins of the films that a relay evicts: those that are gone, unless an order names them.
     fn evict(&mut self) {
-        let is_evicted = |film: &usize| {
-            let has_order = self.denied.contains(film) || self.barred.contains(film);
-            self.is_gone(*film) && !has_order && self.denied_since(*film).is_none()
-        };
+        let is_evicted = |film: &usize| self.is_gone(*film) && !self.has_order(*film);
         self.pinned = self.pinned.iter().copied().filter(|film| !is_evicted(film)).collect();
     }
 
@@ -258,7 +264,10 @@ impl World {
         let deny_list = Some(self.dir.path().join("denied.txt"));
         let removals_file = Some(folder.join("removals.json"));
         let settings = Config { deny_list, removals_file, ..config() };
-        let options = Options { chain: Some(&self.chain), ..Options::default() };
+        // The same after a restart, so that the node finds what its index has saved.
+        let secret = *blake3::hash(folder.as_os_str().as_encoded_bytes()).as_bytes();
+        let identity = Some(Keypair::ed25519_from_bytes(secret).unwrap());
+        let options = Options { chain: Some(&self.chain), identity, ..Options::default() };
         Node::start_at_with(folder, role, settings, options).await
     }
 
@@ -428,10 +437,17 @@ impl World {
         let mut difference = self.wrong_count().await.map(|it| format!("the count of film {it}"));
         for (number, relay) in self.relays.iter().enumerate() {
             for (film, manifest) in self.films.iter().enumerate() {
-                let Some(expected) = self.model.plays(film) else { continue };
                 let played = plays(relay, manifest).await;
                 let verdict = relay.relay.verdict(manifest.id().into());
 
+                // Also for a film that does not play anyway, or the next step could overtake the order.
+                let has_order =
+                    matches!(verdict, Verdict::Denied | Verdict::DeniedAccount | Verdict::Barred);
+                if has_order != self.model.has_order(film) {
+                    difference.get_or_insert(format!("film {film} at relay {number}: {verdict:?}"));
+                }
+
+                let Some(expected) = self.model.plays(film) else { continue };
                 if played != Some(expected) || verdict.is_served() != expected {
                     difference.get_or_insert(format!(
                         "film {film} at relay {number}: {played:?} and {verdict:?}, expected {expected}"
