@@ -33,6 +33,8 @@ while IFS= read -r -d '' file; do
 done < <(git diff -z --name-only --find-renames --diff-filter=A "$baseline" && git ls-files -z --others --exclude-standard)
 
 scripts/setup.sh --lint --npm
+# The examples import its types. Other steps may be building it.
+(cd node/js && flock . npm run --silent build)
 PATH="$NSN_CACHE/lint/bin:$PWD/node/js/node_modules/.bin:$PATH"
 
 status=0
