@@ -47,6 +47,13 @@ mod tests {
         assert!((2..=4).contains(&new), "{numbers:?}");
     }
 
+    /// Validators of different versions must draw the same, and `rand` may change `StdRng` in any release.
+    #[test]
+    fn draw_is_that_of_released_versions() {
+        let released = [999_994, 175_221, 999_977, 234_943, 999_973, 466_907, 999_972, 615_926];
+        assert_eq!(draw([1; 32], 1_000_000, 1), released);
+    }
+
     #[test]
     fn small_catalogue_is_drawn_whole() {
         assert_eq!(draw([1; 32], 3, 8).len(), 3);
