@@ -163,4 +163,23 @@ mod tests {
         assert_eq!(next.status().await.unwrap().provided, 2);
         net.stop().await.unwrap();
     }
+
+    #[tokio::test]
+    async fn key_of_a_failed_call_is_not_restored() {
+        let first = Testnet::start(1, |_| {}).await.unwrap();
+        let stopped = first.nodes[0].overlay.dht.clone();
+        let keys = ApplicationKeys::new(DAY);
+        keys.provide(&stopped, key(0)).await.unwrap();
+        first.stop().await.unwrap();
+
+        assert!(keys.provide(&stopped, key(0)).await.is_err());
+        assert!(keys.provide(&stopped, key(1)).await.is_err());
+
+        let next = Testnet::start(1, |_| {}).await.unwrap();
+        let dht = &next.nodes[0].overlay.dht;
+        keys.restore(dht).await;
+        assert_eq!(dht.status().await.unwrap().provided, 1);
+        assert_eq!(keys.withdraw(dht, key(0)).await, Ok(true));
+        next.stop().await.unwrap();
+    }
 }
