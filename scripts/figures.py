@@ -122,6 +122,8 @@ OWN_RESULTS = [
     Row("nat.rebind.worst_s", "from a new public address to the next film", "{:.1f} s"),
     Row("soak.memory.relay", "growth of a relay's memory in an hour, beyond that of the chain", "{:.1f} MB"),
     Row("soak.memory.validator", "that of a validator that is also the super-node", "{:.1f} MB"),
+    Row("soak.process.relay", "growth of the relay's whole process in an hour, scaled to blocks of 3 s", "{:.1f} MB"),
+    Row("soak.process.validator", "that of the validator's", "{:.1f} MB"),
     Row("soak.descriptors.relay", "growth of the relay's open descriptors in an hour", "{:.1f}"),
     Row("soak.descriptors.validator", "that of the validator's", "{:.1f}"),
     Row("dht.flood", "memory of a directory that 1,000 peers have flooded with records", "{:.0f} MB"),
