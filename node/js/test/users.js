@@ -167,6 +167,8 @@ test('a message whose answer is lost is sent once, and its reader goes on', asyn
         const node = connectTcp(first.ports.rpc, '127.0.0.1');
         for (const socket of [client, node]) sockets.add(socket.on('error', () => {}));
         client.pipe(node);
+        // A client waits for the answer to its close, and would keep this process alive.
+        node.on('close', () => client.destroy());
         node.on('data', (bytes) => {
             const isAnswer = /"result":"0x[0-9a-f]{64}"/.test(bytes) && !bytes.includes(genesis);
             if (isAnswer && cuts++ < 2) sockets.forEach((socket) => socket.destroy());

@@ -72,7 +72,8 @@ class Disk:
 
         device = self.folder / "device"
         device.touch()
-        server = subprocess.Popen([SYSTEM_PYTHON, "-m", "scale.disk_server", self.folder])
+        lab_sources = Path(__file__).parents[1]
+        server = subprocess.Popen([SYSTEM_PYTHON, "-m", "scale.disk_server", self.folder], cwd=lab_sources)
         self.mounts.callback(server.wait, 60)
         until("the model disk", lambda: device.stat().st_size, 30, pause=0.05)
         self.mounts.callback(self.run, "umount", "--lazy", str(device))

@@ -19,6 +19,8 @@ export async function startLiar(relay) {
         if (other) return void (typeof other === 'number' ? response.writeHead(other, headers).end() : response.writeHead(200, headers).end(other));
 
         const forwarded = get(relay.url + request.url, { headers: request.headers }, (answer) => {
+            // `pipeline` throws if the viewer has left already.
+            if (response.destroyed) return void answer.destroy();
             response.writeHead(answer.statusCode, answer.headers);
             answer.on('data', (bytes) => {
                 if (bytes.length <= WRONG_BYTE || !liar.lie?.test(request.url)) return;

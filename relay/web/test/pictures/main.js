@@ -93,7 +93,9 @@ async function takeFilms(page, node) {
  * @param {Page} page The list of films.
  */
 async function takePlayer(page) {
-    await Promise.all([page.waitForNavigation(), page.click(`a ::-p-text(${FILMS.at(-1).title})`)]);
+    // The link covers its whole card, and Puppeteer refuses to click a covered title.
+    const link = `::-p-xpath(//li/a[contains(., "${FILMS.at(-1).title}")])`;
+    await Promise.all([page.waitForNavigation(), page.click(link)]);
     await page.waitForFunction(() => document.querySelector('video')?.duration > 0);
 
     await page.$eval('video', (video) => {
