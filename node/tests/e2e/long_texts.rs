@@ -25,12 +25,16 @@ use serde_json::{Value, json, value::RawValue};
 use tokio::time::{sleep, timeout};
 
 use self::methods::Sample;
-use crate::harness::{Node, Setup, VALIDATOR};
+use crate::harness::{Node, Setup, VALIDATOR, is_optimised};
 
 /// CPU time that a text may cost beyond reading its request.
 const MAX_CPU: Duration = Duration::from_millis(50);
 
-/// Number of times that a request is sent while it exceeds that. The node makes blocks meanwhile, which count too.
+/// The same for a text at the port of a development build. There, the SDK's unoptimised methods need up to 60 ms
+/// to decode and copy 1 MB on an EPYC, and more on a slower machine. A quadratic parser needs minutes.
+const MAX_UNOPTIMISED_PORT_CPU: Duration = Duration::from_millis(250);
+
+/// Number of times that a request is sent while it exceeds its limit. Blocks that the node makes meanwhile count too.
 const ATTEMPTS: usize = 20;
 
 /// Time for an answer on a busy machine. Decoding 1 MB of base58 takes minutes.
@@ -75,6 +79,8 @@ async fn start_node(dir: &std::path::Path) -> Node {
 struct Meter<'a> {
     node: &'a Node,
     reading: Duration,
+    /// CPU time that a request may cost beyond `reading`.
+    limit: Duration,
     /// The requests that have cost too much.
     faults: Vec<String>,
     count: usize,
@@ -82,8 +88,8 @@ struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     /// `send` sends a request of the full length that the node refuses without looking at its text.
-    async fn new(node: &'a Node, send: impl AsyncFn()) -> Self {
-        let mut meter = Self { node, reading: Duration::MAX, faults: Vec::new(), count: 0 };
+    async fn new(node: &'a Node, limit: Duration, send: impl AsyncFn()) -> Self {
+        let mut meter = Self { node, reading: Duration::MAX, limit, faults: Vec::new(), count: 0 };
         for _ in 0..ATTEMPTS {
             meter.reading = meter.reading.min(meter.cost("reading", &send).await);
         }
@@ -96,7 +102,7 @@ impl<'a> Meter<'a> {
         let mut least = Duration::MAX;
         for _ in 0..ATTEMPTS {
             least = least.min(self.cost(name, &send).await.saturating_sub(self.reading));
-            if least <= MAX_CPU {
+            if least <= self.limit {
                 return;
             }
         }
@@ -210,9 +216,11 @@ async fn no_text_makes_a_method_costly() {
 
     let texts = long_texts(PORT_TEXT_LEN);
     let unread = json!([texts[0]]);
+    let limit = if is_optimised() { MAX_CPU } else { MAX_UNOPTIMISED_PORT_CPU };
     let mut over_http =
-        Meter::new(&node, async || drop(post(address, "nope", &unread).await)).await;
-    let mut over_websocket = Meter::new(&node, async || call(&client, "nope", &unread).await).await;
+        Meter::new(&node, limit, async || drop(post(address, "nope", &unread).await)).await;
+    let mut over_websocket =
+        Meter::new(&node, limit, async || call(&client, "nope", &unread).await).await;
     for sample in &samples {
         let method = &sample.method;
         if sample.needs_websocket {
@@ -240,7 +248,8 @@ async fn no_text_makes_a_request_at_the_front_costly() {
 
     let texts = long_texts(FRONT_TEXT_LEN);
     let unread = json!([texts[0]]);
-    let mut calls = Meter::new(&node, async || drop(post(address, "nope", &unread).await)).await;
+    let mut calls =
+        Meter::new(&node, MAX_CPU, async || drop(post(address, "nope", &unread).await)).await;
     let block = node.block_hash(0).await;
     for sample in methods::samples(&node, &block, None).await {
         let method = &sample.method;

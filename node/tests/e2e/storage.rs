@@ -39,8 +39,8 @@ use sp_keyring::Sr25519Keyring::{
 };
 
 use crate::harness::{
-    Film, NODE, Node, Setup, TIMEOUT, VALIDATOR, chain_spec, decoded, fast, files, get, key_file,
-    make_file, outcome, run_program, signed, start, stdout, until,
+    Film, NODE, Node, Setup, TIMEOUT, VALIDATOR, chain_spec, decoded, fast, files, get,
+    is_optimised, key_file, make_file, outcome, run_program, signed, start, stdout, until,
 };
 
 /// Accounts of the storage nodes, in the order in which these join.
@@ -62,8 +62,7 @@ const BUFFER: Duration = Duration::from_secs(10);
 /// each GB, but at least 30 s. Nodes of a development build share two cores here, and get four times as
 /// long for each GB.
 fn repair_time(film_len: usize) -> Duration {
-    let is_optimised = std::env::var_os("NSN_TEST_PROGRAM").is_some();
-    let per_gb = Duration::from_secs(if is_optimised { 60 } else { 240 });
+    let per_gb = Duration::from_secs(if is_optimised() { 60 } else { 240 });
     per_gb.mul_f64(film_len as f64 / 1e9).max(Duration::from_secs(30))
 }
 

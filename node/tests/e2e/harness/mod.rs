@@ -41,7 +41,7 @@ pub(crate) use self::{
     },
     database::with_database,
     programs::{curl, ffmpeg, has_clients},
-    setup::{NODE, Setup, VALIDATOR, chain_spec, fast, key_file, relay_setup},
+    setup::{NODE, Setup, VALIDATOR, chain_spec, fast, is_optimised, key_file, relay_setup},
     uploads::path_of,
 };
 use crate::tx;

@@ -23,6 +23,11 @@ pub(crate) static NODE: LazyLock<String> = LazyLock::new(|| {
     })
 });
 
+/// Whether the binary under test was built for a release, which `NSN_TEST_PROGRAM` is taken to name.
+pub(crate) fn is_optimised() -> bool {
+    env::var_os("NSN_TEST_PROGRAM").is_some()
+}
+
 /// Options of a validator that makes blocks without peers.
 pub(crate) const VALIDATOR: [&str; 3] = ["--alice", "--validator", "--force-authoring"];
 

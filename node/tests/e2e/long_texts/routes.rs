@@ -3,7 +3,7 @@
 use jsonrpsee::rpc_params;
 use sp_keyring::Sr25519Keyring::Alice;
 
-use super::{Meter, exchange};
+use super::{MAX_CPU, Meter, exchange};
 use crate::harness::Node;
 
 /// Length of a text. The head of a request has at most 64 KiB.
@@ -94,7 +94,7 @@ pub(super) async fn check(node: &Node, address: &str) {
         );
     };
     let unread = head_of(&format!("GET /nope/{}", "z".repeat(TEXT_LEN)));
-    let mut meter = Meter::new(node, async || send(&unread).await).await;
+    let mut meter = Meter::new(node, MAX_CPU, async || send(&unread).await).await;
     for route in ROUTES {
         let filled =
             values.iter().fold(route.to_string(), |it, (word, value)| it.replace(word, value));
