@@ -19,7 +19,7 @@
 # web player in each installed browser. nat, line and scale run cases of scripts/lab.sh, which needs root; line takes an
 # hour with --quick.
 # sim (scripts/simulate.sh) takes the number of the run as its seed.
-# soak (scripts/soak.sh) takes two hours, and six minutes with --quick.
+# soak (scripts/soak.sh) takes 2.5 hours, and six minutes with --quick.
 #
 # A missed target is not an error. Exit status 1 means that a benchmark could not run or that --check found
 # a worse result, 2 that no benchmark matches. docs/benchmarks.md explains the results.
@@ -283,7 +283,7 @@ run_simulator() {
 run_soak() {
     wanted soak. || return 0
     build_node
-    local hours=2
+    local hours=2.5
     [ ${#quick[@]} -eq 0 ] || hours=0.1
     scripts/soak.sh --hours $hours | take_results || failed+=(soak)
 }

@@ -10,7 +10,7 @@
 # from that of the others. Prints one JSON object per line on standard output, in the format of
 # scripts/bench.sh, and progress on standard error. The test fails if a node exits unexpectedly or logs
 # an error, if a film, a stream or an upload does not arrive, or if a player stalls. Growth beyond its target is no
-# error. Use `--hours 0.2` for a quick check, and two hours for results with full caches.
+# error. Use `--hours 0.2` for a quick check, and 2.5 hours for a run that sees the database's log flushed twice.
 #
 # NSN_NODE and NSN_LOAD select the programs nsn-node and nsn-load instead of building them.
 set -euo pipefail
@@ -52,13 +52,7 @@ live_seconds=40
 live_watched=25
 # Number of contents to choose from.
 newest=16
-# Warm-up in seconds, after which growth is measured: half of the test, but at least two rounds and
-# at most an hour. By then the chain keeps the states of 256 blocks in memory, its maximum, and the
-# trie cache is full.
 seconds=$(awk -v h="$hours" 'BEGIN { printf "%d", h * 3600 }')
-warm=$((seconds / 2))
-[ $warm -le 3600 ] || warm=3600
-[ $warm -ge $((2 * round)) ] || warm=$((2 * round))
 [ "$seconds" -ge $((6 * round)) ] || die "--hours is too small" "0.1 hours at least."
 
 scripts/setup.sh --web
@@ -195,47 +189,6 @@ sample() {
     done
 }
 
-# Growth per hour of column $2 in the file $1, by linear regression over the first column (seconds),
-# from second $3 on.
-slope() {
-    awk -v column="$2" -v from="$3" '
-        $1 >= from { n++; x += $1; y += $column; xx += $1 * $1; xy += $1 * $column }
-        END {
-            d = n * xx - x * x
-            if (d > 0) slope = (n * xy - x * y) / d * 3600
-            printf "%.3f", slope
-        }' "$1"
-}
-
-# Minimum per round in the sample file $1. Viewers' buffers come and go; a leak raises the minimum.
-least() {
-    awk '
-        !($4 in at) { order[++n] = $4; at[$4] = $1; memory[$4] = $2; files[$4] = $3 }
-        $2 < memory[$4] { memory[$4] = $2 }
-        $3 < files[$4] { files[$4] = $3 }
-        END { for (i = 1; i <= n; i++) print at[order[i]], memory[order[i]], files[order[i]] }' "$1"
-}
-
-# Subtracts the memory in the file $2 from that in the file $1, by round. Both are in the format of
-# `least`.
-subtract_baseline() {
-    awk 'FNR == NR { bare[FNR] = $2; next } FNR in bare { print $1, $2 - bare[FNR], $3 }' "$2" "$1"
-}
-
-# Growth per hour of the memory in the file $1, from the first flush of the database's log to the last. A flush is a
-# round in which the memory in the file $2 falls by 20 MB. Both are in the format of `least`. Nothing without two flushes.
-between_flushes() {
-    awk 'FNR == NR { if (before - $2 > 20 && FNR > last + 5) { last = FNR; first = first ? first : FNR }; before = $2; next }
-        FNR >= first && FNR < first + 3 && (!low || $2 < low) { low = $2; began = $1 }
-        FNR >= last && FNR < last + 3 && (!high || $2 < high) { high = $2; ended = $1 }
-        END { if (last > first) printf "%.3f", (high - low) / (ended - began) * 3600 }' "$2" "$1"
-}
-
-# Maximum of column $2 in the file $1, from second $3 on.
-largest() {
-    awk -v column="$2" -v from="$3" '$1 >= from && $column > m { m = $column } END { print m + 0 }' "$1"
-}
-
 printf '[req]\ndistinguished_name = subject\nx509_extensions = names\n[subject]\n[names]\nsubjectAltName = DNS:localhost\n' \
     >"$dir/certificate.cnf"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 30 -subj /CN=localhost \
@@ -338,33 +291,7 @@ result() {
         '{bench: $bench, value: $value, unit: $unit, better: "lower", target: $target, detail: $detail}'
 }
 
-# The chain's database also keeps its log in memory until it reaches 64 MiB, which takes more than
-# an hour.
-least "$dir/bare.samples" >"$dir/bare.least"
-for name in validator relay; do
-    samples=$dir/$name.samples
-    least "$samples" >"$dir/$name.least"
-    subtract_baseline "$dir/$name.least" "$dir/bare.least" >"$dir/$name.beyond"
-    detail=$(jq -cn --argjson hours "$hours" --argjson warm "$warm" \
-        --argjson most "$(largest "$samples" 2 0)" \
-        --argjson last "$(tail -n 1 "$samples" | cut -d' ' -f2)" --argjson rounds "$rounds" \
-        --argjson least "$(awk '{ print $2 }' "$dir/$name.least" | jq -sc .)" \
-        --argjson bare "$(awk '{ print $2 }' "$dir/bare.least" | jq -sc .)" \
-        --argjson in_all "$(slope "$dir/$name.least" 2 "$warm")" \
-        --argjson of_chain "$(slope "$dir/bare.least" 2 "$warm")" \
-        '{hours: $hours, warm_up_s: $warm, most_mb: $most, last_mb: $last, rounds: $rounds,
-            in_all_mb_per_h: $in_all, of_the_chain_alone_mb_per_h: $of_chain,
-            least_mb_of_each_round: $least, least_mb_of_the_chain_alone: $bare}')
-    result "soak.memory.$name" "$(slope "$dir/$name.beyond" 2 "$warm")" \
-        "MB/h beyond a node that carries the chain alone" 3 "$detail"
-    whole=$(between_flushes "$dir/$name.least" "$dir/bare.least")
-    [ -z "$whole" ] || result "soak.process.$name" "$(jq -n "$whole / 3")" "MB/h, scaled to blocks of 3 s" 10 "{\"mb_per_h\": $whole}"
-    detail=$(jq -cn --argjson most "$(largest "$samples" 3 "$warm")" '{most: $most}')
-    result "soak.descriptors.$name" "$(slope "$dir/$name.least" 3 "$warm")" "descriptors/h" 5 "$detail"
-done
-detail=$(jq -cn --argjson p50 "$(slope "$dir/rounds" 2 "$warm")" --argjson most "$(largest "$dir/rounds" 3 0)" \
-    '{p50_slope_ms_per_h: $p50, largest_p99_ms: $most}')
-result soak.latency "$(slope "$dir/rounds" 3 "$warm")" "ms/h of the rounds' time to first byte, p99" null "$detail"
+scripts/growth.py "$dir"
 read -r stalls failed < <(awk '{ stalls += $4; failed += $5 } END { print stalls + 0, failed + 0 }' "$dir/rounds")
 result soak.stalls "$stalls" "stalls" 0 "{\"failed\": $failed}"
 result soak.errors "$errors" "errors in the logs" 0 \
