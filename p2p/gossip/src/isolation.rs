@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Time without a peer after which messages may have expired. Released authors give them 60 s.
-const MAX_ALONE: Duration = Duration::from_secs(50);
+/// Time without a peer after which messages may have expired. Released authors give them 60 s. A clock that is wrong by
+/// as much loses them too.
+pub(crate) const MAX_ALONE: Duration = Duration::from_secs(50);
 
 /// The peers that subscribe to a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Company {
+    /// There are none, or this node's clock is too wrong to accept their messages.
     None,
     /// None of them lets this node catch up.
     Released,

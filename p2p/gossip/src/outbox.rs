@@ -35,6 +35,9 @@ const CHAIN_LAG: u32 = 8;
 /// send queues.
 const PEAK_FACTOR: u32 = 4;
 
+/// Time for which [`Outbox::hold`] delays messages at most.
+pub(crate) const MAX_HOLD: Duration = Duration::from_secs(3);
+
 /// What the chain allows this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rights {
@@ -76,6 +79,8 @@ struct Lane<T> {
     pause_until: Instant,
     /// How far `pause_until` may lie in the past. It lets half a send queue leave at once.
     slack: Duration,
+    /// The end of a hold that has not been released. It may lie in the past.
+    held_until: Option<Instant>,
     /// At most three bursts: one, and what is admitted until its deadline.
     waiting: VecDeque<Entry<T>>,
 }
@@ -120,6 +125,7 @@ impl<T> Outbox<T> {
                 keeps_margin_until: now,
                 pause_until: now,
                 slack: gap.saturating_mul(together.saturating_sub(1)),
+                held_until: None,
                 waiting: VecDeque::new(),
             }
         };
@@ -244,6 +250,16 @@ impl<T> Outbox<T> {
         self.lanes.of_mut(topic).waiting.push_back(entry);
     }
 
+    /// Delays the messages of a topic until [`Self::release`], and returns whether that still lasts. Further calls do
+    /// not prolong it, and no message misses its deadline for it.
+    pub(crate) fn hold(&mut self, topic: Topic, now: Instant) -> bool {
+        now < *self.lanes.of_mut(topic).held_until.get_or_insert(now + MAX_HOLD)
+    }
+
+    pub(crate) fn release(&mut self, topic: Topic) {
+        self.lanes.of_mut(topic).held_until = None;
+    }
+
     /// Takes the next message of a topic, if it is due or cannot be sent by its deadline.
     pub(crate) fn pop(&mut self, topic: Topic, now: Instant) -> Option<Departure<T>> {
         self.select_rate(now);
@@ -285,7 +301,8 @@ impl<T> Outbox<T> {
         }
 
         let allowed_from = self.validator_from.filter(|_| topic.needs_validator());
-        ready_at.max(lane.pause_until).max(allowed_from.unwrap_or(now))
+        let held_until = lane.held_until.map_or(now, |until| until.min(deadline));
+        ready_at.max(lane.pause_until).max(allowed_from.unwrap_or(now)).max(held_until)
     }
 
     fn charge(&mut self, topic: Topic, bytes: u32, now: Instant) {

@@ -316,6 +316,7 @@ impl Gossip {
 
     /// Sends and forwards the messages that are due. Returns whether there were any.
     pub fn advance(&mut self, mut behaviours: Behaviours<'_>, now: Instant, now_ms: u64) -> bool {
+        self.hold_for_clocks(&mut behaviours, now, now_ms);
         let is_due = self.sends_at(now).is_some_and(|at| at <= now);
         if is_due {
             self.select_direct_peers(&mut behaviours, now);

@@ -9,10 +9,10 @@ use std::{
 
 use jsonrpsee::rpc_params;
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::is_there;
-use crate::harness::{Film, NODE, Node, Setup, get, relay_setup, same, signal_to};
+use crate::harness::{Film, NODE, Node, Setup, TIMEOUT, get, relay_setup, same, signal_to};
 
 const HOUR: i64 = 3600;
 
@@ -104,15 +104,60 @@ async fn node_with_a_fast_clock_says_that_peers_drop_its_messages() {
     let fast = Node::start(&setup);
     let message = || rpc_params!["tasks", "0x01"];
 
+    // No call may succeed between the first peer's connection and its answer about the time.
+    let began = Instant::now();
+    loop {
+        let error = fast.try_call("p2p_v1_publish", message()).await.unwrap_err().to_string();
+        if error.contains("s ahead of theirs") {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{error}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     let has_lead = |status: &Value| matches!(status["clock_lead_secs"].as_i64(), Some(18..=20));
     fast.query_until("p2p_v1_status", has_lead).await;
-    let error = fast.try_call("p2p_v1_publish", message()).await.unwrap_err().to_string();
-    assert!(error.contains("s ahead of theirs"), "{error}");
     assert!(fast.doctor_warns("clock").await);
     origin.call_until("p2p_v1_publish", message(), |_| true).await;
 
     clock.set(0);
     fast.call_until("p2p_v1_publish", message(), |_| true).await;
+}
+
+/// A node whose clock is wrong by more than the lifetime of messages accepts none, and must tell its readers.
+async fn read_with_a_wrong_clock(seconds: i64) {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), seconds) else { return };
+    let origin = Node::start(&Setup::validator(&["--super-node"]));
+    let mut setup = relay_setup(&origin, &[]).await;
+    setup.runner = clock.runner();
+    let reader = Node::start(&setup);
+
+    let start = reader.call("p2p_v1_messages", rpc_params!["tasks"]).await;
+    let after = |page: &Value| rpc_params!["tasks", json!({ "after": page["next"] })];
+    let lost =
+        reader.call_until("p2p_v1_messages", after(&start), |page| page["gap"] == true).await;
+    assert_eq!(lost["messages"], json!([]));
+
+    clock.set(0);
+    let is_whole = |page: &Value| page["gap"] == false;
+    let began = Instant::now();
+    let mut page = lost;
+    while !is_whole(&page) {
+        assert!(began.elapsed() < TIMEOUT, "the gap outlasts the wrong clock");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        page = reader.call("p2p_v1_messages", after(&page)).await;
+    }
+    origin.call_until("p2p_v1_publish", rpc_params!["tasks", "0x02"], |_| true).await;
+    reader
+        .call_until("p2p_v1_messages", after(&page), |page| {
+            page["messages"][0]["payload"] == "0x02"
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_with_a_wrong_clock_gets_a_gap() {
+    tokio::join!(read_with_a_wrong_clock(150), read_with_a_wrong_clock(-150));
 }
 
 #[tokio::test(flavor = "multi_thread")]

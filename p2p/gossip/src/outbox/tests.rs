@@ -52,6 +52,22 @@ impl Author {
 }
 
 #[test]
+fn hold_ends_at_its_release_or_by_itself() {
+    let mut author = Author::new(BOUND);
+    author.run(MINUTE);
+    author.publish(1).unwrap();
+    assert!(author.outbox.hold(author.topic, author.now));
+    assert_eq!(author.run(SECOND), 0);
+    author.outbox.release(author.topic);
+    assert_eq!(author.run(Duration::ZERO), 1);
+
+    author.publish(1).unwrap();
+    author.outbox.hold(author.topic, author.now);
+    assert_eq!(author.run(MAX_HOLD), 1);
+    assert!(!author.outbox.hold(author.topic, author.now), "silent peers delay only once");
+}
+
+#[test]
 fn whole_burst_is_sent_at_any_moment() {
     let bursts = [(UNBOUND, 160, 1), (UNBOUND, 1, MIB), (BOUND, 5120, 1), (BOUND, 2, 16 * MIB)];
     for (rights, count, size) in bursts {

@@ -1,4 +1,4 @@
-//! Compares this node's clock with those of its neighbours, which drop its messages if the two differ too much.
+//! Compares this node's clock with those of its neighbours, since each drops the other's messages if the two differ too much.
 //!
 //! A neighbour's answer is kept with the monotonic times of question and answer. So a step of this node's clock shows
 //! at once, and a slow line never looks like a difference.
@@ -25,6 +25,29 @@ struct Reading {
     answered: Instant,
 }
 
+/// The times by which this node's clock is at least ahead of a peer's, and behind it. At most one is not zero.
+#[derive(Clone, Copy)]
+pub(crate) struct Lead {
+    ahead: Duration,
+    behind: Duration,
+}
+
+impl Lead {
+    fn difference(self) -> Duration {
+        self.ahead.max(self.behind)
+    }
+
+    /// The lead in seconds, negative if this node is behind. `None` unless it makes the peer drop this node's messages.
+    fn harmful_secs(self, config: &Config) -> Option<i64> {
+        let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        if self.ahead > config.max_skew {
+            Some(seconds(self.ahead))
+        } else {
+            (self.behind > config.lifetime()).then(|| -seconds(self.behind))
+        }
+    }
+}
+
 /// What is known of one peer's clock.
 #[derive(Default)]
 pub(super) struct PeerClock {
@@ -33,26 +56,20 @@ pub(super) struct PeerClock {
 }
 
 impl PeerClock {
-    /// The seconds by which this node is ahead of the peer, or behind if negative. `None` unless that makes the peer drop
-    /// its messages for certain.
-    fn harmful_lead(&self, config: &Config, now: Instant, now_ms: u64) -> Option<i64> {
+    /// `None` until the peer has answered.
+    fn lead(&self, now: Instant, now_ms: u64) -> Option<Lead> {
         let Reading { shown_ms, asked, answered } = self.reading?;
         let own = Duration::from_millis(now_ms);
         let shown = Duration::from_millis(shown_ms);
-        let ahead = own.saturating_sub(shown + (now - asked));
-        let behind = (shown + (now - answered)).saturating_sub(own);
-
-        let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        if ahead > config.max_skew {
-            Some(seconds(ahead))
-        } else {
-            (behind > config.lifetime()).then(|| -seconds(behind))
-        }
+        Some(Lead {
+            ahead: own.saturating_sub(shown + (now - asked)),
+            behind: (shown + (now - answered)).saturating_sub(own),
+        })
     }
 
     /// Returns whether to ask the peer now.
     fn ask(&mut self, config: &Config, now: Instant, now_ms: u64) -> bool {
-        let differs = self.harmful_lead(config, now, now_ms).is_some();
+        let differs = self.lead(now, now_ms).is_some_and(|it| it.difference() > config.max_skew);
         let interval = if differs { INTERVAL_WHILE_DIFFERENT } else { INTERVAL };
         let is_due = match self.open_since {
             Some(asked) => now - asked >= TIMEOUT,
@@ -73,7 +90,7 @@ impl PeerClock {
 }
 
 impl Exchange {
-    pub(super) fn ask_for_times(&mut self, cx: &Context<'_>) {
+    pub(crate) fn ask_for_times(&mut self, cx: &Context<'_>) {
         for (peer, link) in &mut self.links {
             if link.is_neighbour() && link.clock.ask(cx.validator.config(), cx.now, cx.now_ms) {
                 self.outputs.push(Output::Send(*peer, Frame::TimeRequest));
@@ -87,33 +104,63 @@ impl Exchange {
         }
     }
 
-    /// How the clocks of the neighbours on a topic judge this node's.
-    pub(crate) fn clock_votes(
-        &self,
-        topic: Topic,
-        config: &Config,
-        now: Instant,
-        now_ms: u64,
-    ) -> ClockVotes {
+    /// The leads of this node's clock over those of the neighbours on a topic.
+    pub(crate) fn clock_votes(&self, topic: Topic, now: Instant, now_ms: u64) -> ClockVotes {
         let neighbours = self.links.values().filter(|link| link.topics.contains(topic));
-        ClockVotes(neighbours.map(|link| link.clock.harmful_lead(config, now, now_ms)).collect())
+        neighbours.map(|link| link.clock.lead(now, now_ms)).collect()
+    }
+
+    /// The same for the neighbours on any topic.
+    pub(crate) fn all_clock_votes(&self, now: Instant, now_ms: u64) -> ClockVotes {
+        let neighbours = self.links.values().filter(|link| link.is_neighbour());
+        neighbours.map(|link| link.clock.lead(now, now_ms)).collect()
     }
 }
 
-/// For each neighbour, the lead of this node's clock in seconds, if the neighbour drops messages for it.
-pub(crate) struct ClockVotes(Vec<Option<i64>>);
+/// The leads of this node's clock over those of its neighbours. A neighbour that has not answered has no vote.
+#[derive(Default)]
+pub(crate) struct ClockVotes {
+    leads: Vec<Lead>,
+    has_unanswered: bool,
+}
+
+impl FromIterator<Option<Lead>> for ClockVotes {
+    fn from_iter<I: IntoIterator<Item = Option<Lead>>>(answers: I) -> Self {
+        let mut votes = Self::default();
+        for answer in answers {
+            votes.has_unanswered |= answer.is_none();
+            votes.leads.extend(answer);
+        }
+        votes
+    }
+}
 
 impl ClockVotes {
-    /// The median lead, if more than half of the neighbours drop this node's messages.
-    pub(crate) fn of_majority(&self) -> Option<i64> {
-        let mut leads: Vec<i64> = self.0.iter().copied().flatten().collect();
+    /// The median lead in seconds, if more than half of the neighbours drop this node's messages.
+    pub(crate) fn of_majority(&self, config: &Config) -> Option<i64> {
+        let mut leads: Vec<i64> =
+            self.leads.iter().filter_map(|lead| lead.harmful_secs(config)).collect();
         leads.sort_unstable();
-        leads.get(leads.len() / 2).copied().filter(|_| 2 * leads.len() > self.0.len())
+        leads.get(leads.len() / 2).copied().filter(|_| 2 * leads.len() > self.leads.len())
     }
 
     /// The same if all do. Some lying neighbours thus cannot silence a node.
-    pub(crate) fn of_all(&self) -> Option<i64> {
-        self.0.iter().all(Option::is_some).then(|| self.of_majority()).flatten()
+    pub(crate) fn of_all(&self, config: &Config) -> Option<i64> {
+        self.of_majority(config).filter(|_| !self.has_accepting(config))
+    }
+
+    /// Whether no neighbour is known to accept this node's messages, but a further answer may show one.
+    pub(crate) fn is_open(&self, config: &Config) -> bool {
+        (self.has_unanswered || self.leads.is_empty()) && !self.has_accepting(config)
+    }
+
+    fn has_accepting(&self, config: &Config) -> bool {
+        self.leads.iter().any(|lead| lead.harmful_secs(config).is_none())
+    }
+
+    /// Whether the clocks of more than half of the neighbours differ from this node's by at least `limit`.
+    pub(crate) fn most_differ_by(&self, limit: Duration) -> bool {
+        2 * self.leads.iter().filter(|lead| lead.difference() >= limit).count() > self.leads.len()
     }
 }
 
@@ -133,16 +180,16 @@ mod tests {
         (clock, asked + delay)
     }
 
+    /// The votes of neighbours over which this node has these leads in seconds, or that have not answered.
+    fn votes<const N: usize>(leads: [Option<i64>; N]) -> ClockVotes {
+        let (clock, now) = answered(NOW_MS, Duration::ZERO);
+        let lead = |seconds: i64| clock.lead(now, NOW_MS.saturating_add_signed(seconds * 1000));
+        leads.into_iter().map(|seconds| lead(seconds?)).collect()
+    }
+
     #[test]
     fn only_a_difference_that_drops_messages_counts() {
-        let (clock, now) = answered(NOW_MS, Duration::ZERO);
-        let lead = |seconds: i64| {
-            clock.harmful_lead(
-                &Config::default(),
-                now,
-                NOW_MS.saturating_add_signed(seconds * 1000),
-            )
-        };
+        let lead = |seconds| votes([Some(seconds)]).of_all(&Config::default());
         assert_eq!([10, 11, -120, -121].map(lead), [None, Some(11), None, Some(-121)]);
     }
 
@@ -150,7 +197,7 @@ mod tests {
     fn slow_answer_is_no_difference() {
         for shown_ms in [NOW_MS, NOW_MS + 25_000] {
             let (clock, now) = answered(shown_ms, 25 * SECOND);
-            assert_eq!(clock.harmful_lead(&Config::default(), now, NOW_MS + 25_000), None);
+            assert_eq!(clock.lead(now, NOW_MS + 25_000).unwrap().difference(), Duration::ZERO);
         }
     }
 
@@ -161,14 +208,30 @@ mod tests {
         assert!(!clock.on_answer(0, now));
         assert!(!clock.ask(&config, now + 5 * SECOND, NOW_MS + 5000));
         assert!(clock.ask(&config, now + 5 * SECOND, NOW_MS + 25_000));
+
+        let (mut fast, now) = answered(NOW_MS + 60_000, Duration::ZERO);
+        assert!(fast.ask(&config, now + 5 * SECOND, NOW_MS + 5000));
     }
 
     #[test]
     fn one_agreeing_neighbour_lets_messages_pass() {
-        let split = ClockVotes(vec![Some(20), Some(21), None]);
-        assert_eq!((split.of_majority(), split.of_all()), (Some(21), None));
-        assert_eq!(ClockVotes(vec![Some(20), None]).of_majority(), None);
-        assert_eq!(ClockVotes(vec![Some(20)]).of_all(), Some(20));
-        assert_eq!(ClockVotes(Vec::new()).of_all(), None);
+        let config = Config::default();
+        let split = votes([Some(20), Some(21), Some(0)]);
+        assert_eq!((split.of_majority(&config), split.of_all(&config)), (Some(21), None));
+        assert_eq!(votes([Some(20), Some(0)]).of_majority(&config), None);
+        assert_eq!(votes([Some(20), None]).of_all(&config), Some(20));
+        assert_eq!(votes([]).of_all(&config), None);
+    }
+
+    #[test]
+    fn vote_is_open_until_one_neighbour_agrees_or_all_have_answered() {
+        let all = [votes([]), votes([Some(20), None]), votes([Some(0), None]), votes([Some(20)])];
+        assert_eq!(all.map(|it| it.is_open(&Config::default())), [true, true, false, false]);
+    }
+
+    #[test]
+    fn most_neighbours_must_differ_in_either_direction() {
+        let all = [votes([]), votes([Some(60), Some(0)]), votes([Some(60), Some(-60), Some(0)])];
+        assert_eq!(all.map(|it| it.most_differ_by(50 * SECOND)), [false, false, true]);
     }
 }

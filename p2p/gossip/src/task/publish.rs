@@ -7,7 +7,7 @@ use crate::{
     envelope::{MAX_SMALL_PAYLOAD, millis},
     health::Incident,
     message_log::Arrival,
-    outbox::{Departure, Excess, Rights},
+    outbox::{Departure, Excess, MAX_HOLD, Rights},
     own_messages::Saved,
     pubsub_signature::PubsubSignature,
     validate::{Origin, ValidationJob},
@@ -49,30 +49,75 @@ impl Gossip {
             return Err(PublishError::NoPeers(topic));
         }
 
-        // The node's own work has no caller to tell, and peers may still catch up on it.
-        if message.mode.excess != Excess::Wait {
-            self.check_clock(topic, now)?;
+        let now_ms = unix_ms();
+        if !self.awaits_clocks(topic, now, now_ms) {
+            self.check_clock(message, now, now_ms)?;
         }
 
         self.outbox.set_rights(rights_of(&self.key, &*self.reputation), now);
         self.outbox.admit(topic, size, message.mode.excess, now)
     }
 
-    /// Checks that some neighbour may accept this node's creation times. The clocks of released peers are unknown.
-    fn check_clock(&self, topic: Topic, now: Instant) -> Result<(), PublishError> {
-        match self.exchange.clock_votes(topic, &self.config, now, unix_ms()).of_all() {
-            Some(lead_secs) if !self.has_released_peers(topic) => {
+    /// Checks that some peer may accept this node's creation times.
+    fn check_clock(
+        &self,
+        message: &Publication,
+        now: Instant,
+        now_ms: u64,
+    ) -> Result<(), PublishError> {
+        // The node's own work has no caller to tell, and peers may still catch up on it.
+        if message.mode.excess == Excess::Wait {
+            return Ok(());
+        }
+        match self.exchange.clock_votes(message.topic, now, now_ms).of_all(&self.config) {
+            Some(lead_secs) if !self.has_unknown_clocks(message.topic, now) => {
                 Err(PublishError::Clock { lead_secs })
             }
             _ => Ok(()),
         }
     }
 
+    /// Whether a subscriber of a topic cannot be asked for its clock. A new peer may not yet have said that it can.
+    fn has_unknown_clocks(&self, topic: Topic, now: Instant) -> bool {
+        self.peers.iter().any(|(peer, it)| {
+            let is_known = it.role.is_some() || now - it.since >= MAX_HOLD;
+            it.subscribed.contains(topic) && is_known && !self.exchange.has_peer(peer)
+        })
+    }
+
+    /// Whether [`Self::check_clock`] needs the answers of new peers.
+    fn awaits_clocks(&self, topic: Topic, now: Instant, now_ms: u64) -> bool {
+        *self.subscribers.of(topic) > 0
+            && self.exchange.clock_votes(topic, now, now_ms).is_open(&self.config)
+            && !self.has_unknown_clocks(topic, now)
+    }
+
+    /// Holds the waiting messages back while it is not known whether peers would drop them, and asks those at once.
+    pub(super) fn hold_for_clocks(
+        &mut self,
+        behaviours: &mut Behaviours<'_>,
+        now: Instant,
+        now_ms: u64,
+    ) {
+        for topic in Topic::ALL {
+            if self.outbox.waiting(topic) == 0 {
+                continue;
+            }
+            if !self.awaits_clocks(topic, now, now_ms) {
+                self.outbox.release(topic);
+            } else if self.outbox.hold(topic, now) {
+                self.select_direct_peers(behaviours, now);
+                self.select_neighbours(behaviours);
+                self.with_exchange(behaviours, now, now_ms, |it, cx| it.ask_for_times(cx));
+            }
+        }
+    }
+
     /// The seconds by which this node's clock is ahead of most neighbours, or behind if negative. `None` unless they drop
     /// its messages for that.
     pub fn clock_lead_secs(&self, now: Instant, now_ms: u64) -> Option<i64> {
-        let votes = |topic| self.exchange.clock_votes(topic, &self.config, now, now_ms);
-        Topic::ALL.into_iter().find_map(|topic| votes(topic).of_majority())
+        let votes = |topic| self.exchange.clock_votes(topic, now, now_ms);
+        Topic::ALL.into_iter().find_map(|topic| votes(topic).of_majority(&self.config))
     }
 
     /// Checks that peers accept this node as an author on a topic.
@@ -108,8 +153,9 @@ impl Gossip {
         let topic = message.topic;
         let payload = std::mem::take(&mut message.payload);
 
-        // The chain may have changed while the message has waited.
+        // The chain and the known clocks may have changed while the message has waited.
         self.check_author(topic)?;
+        self.check_clock(message, now, now_ms)?;
 
         let arrival = self.sign(topic, payload, now_ms)?;
         let sent = match arrival.stored.pieces {

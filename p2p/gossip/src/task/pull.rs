@@ -4,7 +4,7 @@ use super::{Behaviours, Gossip};
 use crate::{
     Channel, PeerId, PullEvent, Topic,
     address::SourcePrefix,
-    isolation::Company,
+    isolation::{Company, MAX_ALONE},
     mesh_admission::Topics,
     message_log::Arrival,
     metrics_builder::gauge,
@@ -194,13 +194,15 @@ impl Gossip {
         behaviours.of(topic.channel()).forward_large(raw, &recipients, now);
     }
 
-    /// Gives readers a gap if this node has been without peers for too long.
+    /// Gives readers a gap if this node has been without peers for too long, or has had a wrong clock.
     pub(super) fn check_isolation(&mut self, now: Instant, now_ms: u64) {
+        let is_clock_wrong = self.exchange.all_clock_votes(now, now_ms).most_differ_by(MAX_ALONE);
         let subscribers = self.peers.iter().filter(|(_, it)| it.subscribed != Topics::default());
         let identified = subscribers.filter(|(_, it)| it.role.is_some());
         let company = match identified.map(|(peer, _)| self.exchange.has_peer(peer)).max() {
             None => Company::None,
             Some(false) => Company::Released,
+            Some(true) if is_clock_wrong => Company::None,
             Some(true) => Company::Current,
         };
         if let Some(gap) = self.isolation.update(company, now, now_ms) {
