@@ -214,7 +214,10 @@ class Internet:
         self.lab = lab
         self.rtt_ms = rtt_ms
         self.router = Device(lab, 0, "internet")
-        self.router.ip("link add internet type bridge", "link set internet up", "address add 11.0.0.1/8 dev internet")
+        # Without a MAC address of its own, a bridge takes the lowest of its ports. A new site would then cut the IPv6
+        # of the others for half a minute, until they look up their router again.
+        self.router.ip("link add internet address 02:00:00:00:00:01 type bridge", "link set internet up")
+        self.router.ip("address add 11.0.0.1/8 dev internet")
         # It answers ARP for the black hole, so that senders get no error.
         self.router.ip("route add local 11.250.0.0/16 dev lo")
         self.router.enable_ipv6()
