@@ -16,6 +16,18 @@ const INTERVAL_WHILE_DIFFERENT: Duration = Duration::from_secs(2);
 /// Time after which a question counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The first question to a peer is repeated at this interval, and for this long. Own messages wait for its answer, and
+/// frames are lost when one of two new connections is closed.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+const REPEAT_TIME: Duration = Duration::from_secs(3);
+
+/// A question that has no answer yet.
+#[derive(Clone, Copy)]
+struct Question {
+    asked: Instant,
+    last_sent: Instant,
+}
+
 /// The time that a peer's clock has shown at some moment between `asked` and `answered`.
 #[derive(Clone, Copy)]
 struct Reading {
@@ -51,7 +63,7 @@ impl Lead {
 /// What is known of one peer's clock.
 #[derive(Default)]
 pub(super) struct PeerClock {
-    open_since: Option<Instant>,
+    open: Option<Question>,
     reading: Option<Reading>,
 }
 
@@ -71,19 +83,28 @@ impl PeerClock {
     fn ask(&mut self, config: &Config, now: Instant, now_ms: u64) -> bool {
         let differs = self.lead(now, now_ms).is_some_and(|it| it.difference() > config.max_skew);
         let interval = if differs { INTERVAL_WHILE_DIFFERENT } else { INTERVAL };
-        let is_due = match self.open_since {
-            Some(asked) => now - asked >= TIMEOUT,
+        if let Some(question) = &mut self.open
+            && self.reading.is_none()
+            && now - question.asked < REPEAT_TIME
+            && now - question.last_sent >= REPEAT_INTERVAL
+        {
+            question.last_sent = now;
+            return true;
+        }
+
+        let is_due = match self.open {
+            Some(question) => now - question.asked >= TIMEOUT,
             None => self.reading.is_none_or(|it| now - it.answered >= interval),
         };
         if is_due {
-            self.open_since = Some(now);
+            self.open = Some(Question { asked: now, last_sent: now });
         }
         is_due
     }
 
     /// Returns whether the answer was expected.
     fn on_answer(&mut self, shown_ms: u64, now: Instant) -> bool {
-        let Some(asked) = self.open_since.take() else { return false };
+        let Some(Question { asked, .. }) = self.open.take() else { return false };
         self.reading = Some(Reading { shown_ms, asked, answered: now });
         true
     }
@@ -211,6 +232,15 @@ mod tests {
 
         let (mut fast, now) = answered(NOW_MS + 60_000, Duration::ZERO);
         assert!(fast.ask(&config, now + 5 * SECOND, NOW_MS + 5000));
+    }
+
+    #[test]
+    fn first_question_is_repeated_for_a_while() {
+        let mut clock = PeerClock::default();
+        let start = Instant::now();
+        let ask =
+            |ms| clock.ask(&Config::default(), start + Duration::from_millis(ms), NOW_MS + ms);
+        assert_eq!([0, 100, 1000, 4000, 30_000].map(ask), [true, false, true, false, true]);
     }
 
     #[test]
