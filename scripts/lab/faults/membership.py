@@ -224,7 +224,8 @@ def released(lab: Lab) -> list[Result]:
     films.publish(2, two)
 
     results = lose_founder(club)
-    club.wait("the removal", lambda: not club.remove(one)["needed"])
+    club.remove(one)
+    club.wait_for_validators()
     films.wait_for_copies()
     films.play_all()
     club.wait_for_health()

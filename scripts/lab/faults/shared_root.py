@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import subprocess
 from typing import Any
 
 from laptop import follow, script_of, steps_of
@@ -14,6 +15,9 @@ from faults.films import Films
 
 # The exit status of a call that needs further members.
 WAITING = 4
+
+# The beginning of a compressed runtime, which an optimised program has.
+COMPRESSED = bytes.fromhex("52bc537646db8e05")
 
 
 class Members:
@@ -76,6 +80,8 @@ def upgrade(members: Members) -> None:
     version = one.rpc("state_getRuntimeVersion")["specVersion"]
     chain = json.loads(club.lab.router.run(os.environ["NSN_NODE"], "export-chain-spec", "--chain", "dev", "--raw"))
     code = bytes.fromhex(chain["genesis"]["raw"]["top"]["0x" + b":code".hex()][2:])
+    if code.startswith(COMPRESSED):
+        code = subprocess.check_output(["zstd", "--decompress"], input=code.removeprefix(COMPRESSED))
 
     # The version's section has the name of the implementation, the authoring version 1, and this number.
     # The code keeps the old one, so the file needs --force, and no signature is valid afterwards.
