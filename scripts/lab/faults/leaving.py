@@ -49,7 +49,8 @@ def reboot(club: Club, machine: Machine) -> None:
 
 
 def check_refusal(club: Club, machine: Machine, token: str) -> None:
-    printed = club.run(f"echo late >late.bin; curl -sS --oauth2-bearer {token} -T late.bin {machine.url}/v1/uploads/")
+    curl = f"curl -sS --http1.1 --oauth2-bearer {token}"
+    printed = club.run(f"echo late >late.bin; {curl} -T late.bin {machine.url}/v1/uploads/")
     require("is leaving" in printed, f"a leaving machine has taken an upload: {printed}")
 
 
