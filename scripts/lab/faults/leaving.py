@@ -94,7 +94,8 @@ def leaving_uploads(club: Club, films: Films, chance: random.Random) -> Iterator
     club.wait("all films at all relays", films.play_all)
 
     def plays() -> bool:
-        films.play(moved, relay)
+        # The last round may have replaced the first relay.
+        films.play(moved, next(it for it in club.members if it.is_relay))
         return True
 
     club.wait("the moved film", plays)
