@@ -256,6 +256,11 @@ impl<T> Outbox<T> {
         now < *self.lanes.of_mut(topic).held_until.get_or_insert(now + MAX_HOLD)
     }
 
+    /// Whether a hold has not been released, even if it has run out.
+    pub(crate) fn has_hold(&self, topic: Topic) -> bool {
+        self.lanes.of(topic).held_until.is_some()
+    }
+
     pub(crate) fn release(&mut self, topic: Topic) {
         self.lanes.of_mut(topic).held_until = None;
     }

@@ -65,6 +65,9 @@ fn hold_ends_at_its_release_or_by_itself() {
     author.outbox.hold(author.topic, author.now);
     assert_eq!(author.run(MAX_HOLD), 1);
     assert!(!author.outbox.hold(author.topic, author.now), "silent peers delay only once");
+    assert!(author.outbox.has_hold(author.topic));
+    author.outbox.release(author.topic);
+    assert!(author.outbox.hold(author.topic, author.now), "the next peers are awaited again");
 }
 
 #[test]

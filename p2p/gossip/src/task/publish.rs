@@ -100,7 +100,8 @@ impl Gossip {
         now_ms: u64,
     ) {
         for topic in Topic::ALL {
-            if self.outbox.waiting(topic) == 0 {
+            // A hold that has run out is released too, so that the next new peers get their own.
+            if self.outbox.waiting(topic) == 0 && !self.outbox.has_hold(topic) {
                 continue;
             }
             if !self.awaits_clocks(topic, now, now_ms) {
