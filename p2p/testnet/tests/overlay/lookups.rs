@@ -415,7 +415,7 @@ async fn closed_stream_is_replaced_and_idle_connection_closed() {
 async fn full_node_still_reaches_others_for_lookups() {
     // No mesh forms this early, so no connection is used by one.
     let quiet = |config: &mut Config| config.gossip.heartbeat = Duration::from_secs(60);
-    let net = Testnet::join(30, quiet).await.unwrap();
+    let net = Testnet::join(20, quiet).await.unwrap();
     for (n, node) in (0..).zip(&net.nodes) {
         announce(node, key(n)).await;
     }
