@@ -2,7 +2,7 @@
 # Builds what is published of a version: the program with the licences of its crates, a Debian package and
 # their checksums. Prints the path of the package.
 #
-#   scripts/release.sh             build everything (30 to 60 minutes on 2 cores)
+#   scripts/release.sh             build everything (30 to 70 minutes on 2 cores)
 #     --chain FILE                 put the specification of a chain into the package, so that it joins this
 #                                  chain without further settings
 #     --program FILE               package this program instead of building one
@@ -57,7 +57,7 @@ scripts/book.sh --markdown "$tree/doc"
 
 if [ -z "$program" ]; then
     scripts/setup.sh --build
-    step "building nsn-node for production (cold: 30 to 60 minutes on 2 cores)"
+    step "building nsn-node for production (cold: 30 to 70 minutes on 2 cores)"
     WASM_BUILD_TYPE=production cargo build --locked --profile dist -p nsn-node
     git diff --quiet HEAD || is_changed=yes
     program="$CARGO_TARGET_DIR/dist/nsn-node"

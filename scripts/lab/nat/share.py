@@ -24,7 +24,7 @@ CONNECTIONS = 50
 # Seconds between the start of one side and that of the other, and for which both run.
 HEAD_START = 8
 DURATION = 30
-# Seconds until a viewer must play.
+# Seconds until a viewer must play beside the greedy one. Before that one comes, the new node first has to find its rate.
 MAX_START = 4
 
 
@@ -71,7 +71,8 @@ def measure(is_quic: bool, is_late: bool, lab: Lab) -> list[Result]:
 
     with ThreadPoolExecutor(VIEWERS) as threads:
         wait = 0 if is_late else HEAD_START
-        players = [Player(it, HEAD_START + DURATION - wait, wait=wait, address="", max_start=MAX_START) for it in links]
+        max_start = HEAD_START if is_late else MAX_START
+        players = [Player(it, HEAD_START + DURATION - wait, wait=wait, address="", max_start=max_start) for it in links]
         outcomes = threads.map(Player.play, players)
         time.sleep(HEAD_START - wait)
         for it in range(CONNECTIONS):
