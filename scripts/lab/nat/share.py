@@ -24,7 +24,7 @@ CONNECTIONS = 50
 # Seconds between the start of one side and that of the other, and for which both run.
 HEAD_START = 8
 DURATION = 30
-# Seconds until a viewer must play beside the greedy one. Before that one comes, the new node first has to find its rate.
+# Seconds until a viewer must play beside the greedy one. Before that one comes, a new node first has to find its rate.
 MAX_START = 4
 
 
