@@ -302,44 +302,33 @@ fn count(outcomes: &CounterVec<U64>, outcome: StunOutcome) -> u64 {
     outcomes.with_label_values(&[outcome.label()]).get()
 }
 
-/// Number of open UDP sockets of this process.
-fn udp_sockets() -> usize {
-    let inodes: BTreeSet<String> = ["/proc/self/net/udp", "/proc/self/net/udp6"]
-        .iter()
-        .filter_map(|path| std::fs::read_to_string(path).ok())
-        .flat_map(|table| {
-            let inode = |line: &str| line.split_whitespace().nth(9).map(str::to_owned);
-            table.lines().skip(1).filter_map(inode).collect::<Vec<_>>()
-        })
-        .collect();
+/// Number of open sockets of this process, of any protocol. `/proc/net/udp` would name the
+/// protocol, but it skips lines while other processes close their sockets.
+fn open_sockets() -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
     descriptors
         .filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok())
-        .filter_map(|to| {
-            let to = to.to_str()?.to_owned();
-            to.strip_prefix("socket:[")?.strip_suffix(']').map(str::to_owned)
-        })
-        .filter(|inode| inodes.contains(inode))
+        .filter(|target| target.to_string_lossy().starts_with("socket:"))
         .count()
 }
 
 #[tokio::test]
 async fn socket_is_reused_until_the_next_discovery() {
     let servers = [server(respond).await, server(respond).await];
-    let before = udp_sockets();
+    let before = open_sockets();
     let (mut worker, _) = worker(servers.map(|at| at.to_string()).to_vec(), &[500]);
     let first = worker.round(true).await;
     let addrs: BTreeSet<_> =
         first.report.results.iter().map(|server| server.result.unwrap()).collect();
     assert_eq!(addrs.len(), 1, "both servers are queried from one socket");
-    assert_eq!(udp_sockets(), before + 1);
+    assert_eq!(open_sockets(), before + 1);
     let again = worker.round(false).await;
     assert_eq!(again.report.results[0].result, first.report.results[0].result, "the same socket");
     let anew = worker.round(true).await;
     assert_ne!(anew.report.results[0].result, first.report.results[0].result, "a new socket");
-    assert_eq!(udp_sockets(), before + 1, "it replaces the first one");
+    assert_eq!(open_sockets(), before + 1, "it replaces the first one");
     drop(worker);
-    assert_eq!(udp_sockets(), before);
+    assert_eq!(open_sockets(), before);
 }
 
 #[tokio::test]
@@ -356,7 +345,7 @@ async fn invalid_responses_close_the_socket() {
     let wrong_id = server(|_, from| vec![success([1; 12], Some(from), None)]).await;
     let flood = server(|_, _| vec![vec![0xff; 100]; 200]).await;
     let servers = [from_other_socket, redirector, truncated, oversized, wrong_id, flood];
-    let before = udp_sockets();
+    let before = open_sockets();
     let (mut worker, outcomes) = worker(servers.map(|at| at.to_string()).to_vec(), &[300]);
     let round = worker.round(true).await;
     assert!(round.report.results.iter().all(|server| server.result.is_err()));
@@ -370,9 +359,9 @@ async fn invalid_responses_close_the_socket() {
     ] {
         assert!(count(&outcomes, outcome) >= min, "{outcome:?}: {}", count(&outcomes, outcome));
     }
-    assert_eq!(udp_sockets(), before, "a socket without valid responses is closed");
+    assert_eq!(open_sockets(), before, "a socket without valid responses is closed");
     drop(worker);
-    assert_eq!(udp_sockets(), before);
+    assert_eq!(open_sockets(), before);
 }
 
 #[tokio::test]
@@ -386,19 +375,19 @@ async fn repeated_failing_rounds_leak_no_sockets() {
     let (garbage, silent) =
         (server(|_, _| vec![vec![0xff; 40]]).await, server(|_, _| vec![]).await);
     let servers = [closed_port, garbage, silent].map(|at| at.to_string()).to_vec();
-    let before = udp_sockets();
+    let before = open_sockets();
     let (mut worker, _) = worker(servers, &[2]);
     for round in 0..200 {
         worker.round(round % 3 == 0).await;
-        assert!(udp_sockets() <= before + 1);
+        assert!(open_sockets() <= before + 1);
     }
     drop(worker);
-    assert_eq!(udp_sockets(), before);
+    assert_eq!(open_sockets(), before);
 }
 
 #[tokio::test]
 async fn round_ends_when_its_channels_close() {
-    let before = udp_sockets();
+    let before = open_sockets();
     let addr = server(|_, _| vec![]).await.to_string();
     let ((requests, request_receiver), (result_sender, results)) =
         (mpsc::channel(1), mpsc::channel(1));
@@ -408,7 +397,7 @@ async fn round_ends_when_its_channels_close() {
     drop((requests, results));
     task.await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(5));
-    assert_eq!(udp_sockets(), before + 1, "only the server's socket remains");
+    assert_eq!(open_sockets(), before + 1, "only the server's socket remains");
 }
 
 #[tokio::test]
