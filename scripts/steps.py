@@ -52,6 +52,8 @@ PARALLEL = 3
 TESTS_PER_CORE = 2
 # Tests that took at least this many seconds are listed.
 SLOW = 5
+# Lines from the end of a failed step's output that the summary repeats, since CI may keep only the end of a run.
+LAST_LINES = 12
 # Seconds of tests that `--changed` gives each core.
 QUICK_SECONDS = 35
 # Exit status of nextest if it has run all tests, and some have failed.
@@ -143,6 +145,7 @@ class Report:
         self.lines = []
         self.tests = []
         self.failed = []
+        self.outputs_of_failed = {}
         self.watch = Stopwatch()
 
     def add(self, name, seconds, passed, note=""):
@@ -161,6 +164,9 @@ class Report:
         for program in sorted({test.program for test in self.tests}):
             seconds = [test.seconds for test in self.tests if test.program == program]
             lines.append(f"  {sum(seconds):4.0f} s  {program}: {len(seconds)} tests")
+        for name, output in self.outputs_of_failed.items():
+            lines += ["", f"The output of '{name}' ended with:"]
+            lines += [f"    {line}" for line in output.splitlines()[-LAST_LINES:]]
         lines += ["", "Steps:"]
         lines += [f"  {seconds // 60:3}:{seconds % 60:02}  {name}: {result}" for name, seconds, result in self.lines]
         totals = {f"the steps after the build{self.watch.load()}": self.watch.seconds(), "in all": int(time.time()) - STARTED}
@@ -233,6 +239,8 @@ def run_step(step, report, again):
     say(f"{step.name} {'has passed' if passed else 'has FAILED'}; its output:\n{text}")
     if passed:
         inputs.pass_now()
+    else:
+        report.outputs_of_failed[step.name] = printed
     report.add(step.name, watch.seconds(), passed, watch.load() + ("" if passed else f", see {log}"))
 
 

@@ -34,6 +34,14 @@ for step in levels.DEFAULT.steps:
 print(*(result for _, _, result in report.lines), sep="\\n")
 """
 
+# Prints the summary of a step that fails after 99 lines of output.
+FAIL_STEP = """
+import levels, steps
+report = steps.Report()
+steps.run_step(levels.Step("a fault", "seq 99; false", program=False), report, True)
+print(report.text())
+"""
+
 
 class Machine(unittest.TestCase):
     def setUp(self):
@@ -83,13 +91,19 @@ class Machine(unittest.TestCase):
             self.assertEqual(done.returncode, 1)
             self.assertRegex(done.stderr, r"\Aerror: nsn-node needs Linux.*Darwin.*\n\Z")
 
+    def python_beside_steps(self, code, **variables):
+        command = f'PYTHONPATH=scripts CARGO_TARGET_DIR=~ NSN_NODE= NSN_STARTED=0 "{sys.executable}" -Bc "$CODE"'
+        return self.shell(command, CODE=code, **variables).stdout
+
+    def test_summary_has_the_last_lines_of_a_failed_step(self):
+        self.assertRegex(self.python_beside_steps(FAIL_STEP), r"'a fault' ended with:\n    88\n(.*\n){10}    99\n")
+
     def test_step_without_its_right_is_skipped_except_in_ci(self):
         self.install(unshare="exit 1", bwrap="exit 1")
-        command = f'PYTHONPATH=scripts CARGO_TARGET_DIR=~ NSN_NODE= NSN_STARTED=0 "{sys.executable}" -Bc "$CODE"'
 
-        self.assertRegex(self.shell(command, CODE=RUN_STEPS).stdout, r"\A(SKIPPED: it needs .*\n){3}\Z")
-        strict = self.shell(command, CODE=RUN_STEPS, NSN_REQUIRE_NATLAB="1")
-        self.assertRegex(strict.stdout, r"\A(FAILED, not run: it needs .*\n){3}\Z")
+        self.assertRegex(self.python_beside_steps(RUN_STEPS), r"\A(SKIPPED: it needs .*\n){3}\Z")
+        strict = self.python_beside_steps(RUN_STEPS, NSN_REQUIRE_NATLAB="1")
+        self.assertRegex(strict, r"\A(FAILED, not run: it needs .*\n){3}\Z")
 
     def test_examples_without_namespaces_are_skipped_except_in_ci(self):
         self.install(unshare="exit 1")
