@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use jsonrpsee::rpc_params;
+use jsonrpsee::{core::ClientError, rpc_params};
 use nsn_runtime::{AccountId, Balance, BlockNumber, catalogue::StorageNode};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ use crate::{
     Error,
     api::SpecificationPiece,
     doctor, peer, print_as, print_remark,
-    rpc::{ClientArgs, DEFAULT_URL, answers::Problem},
+    rpc::{ClientArgs, DEFAULT_URL, Rpc, answers::Problem},
     storage::{self, Target},
     submission::Submission,
     text::{escape, units, units_left},
@@ -262,11 +262,7 @@ impl Enrolment {
         let ignored = if self.takes_seat { SEAT_CHECKS } else { &[] };
         let deadline = Instant::now() + SETTLING_TIME;
         loop {
-            let piece: Option<SpecificationPiece> = match needs_url {
-                true => Some(rpc.call("network_v1_specification", rpc_params![0]).await?),
-                false => None,
-            };
-            let url = piece.and_then(|piece| piece.url);
+            let url = if needs_url { https_url(rpc, deadline).await? } else { None };
             let concerns = doctor::concerns(rpc, ignored).await?;
             let is_settled = !concerns.has_problem && url.is_some() == needs_url;
             if !is_settled && Instant::now() < deadline {
@@ -278,6 +274,18 @@ impl Enrolment {
             return is_settled.then(|| url.map(|url| format!("{url}/"))).ok_or_else(|| {
                 Error::Argument("the node is set up and runs, but has a problem or no certificate yet: do what `nsn-node doctor` says, and repeat this command".into())
             });
+        }
+    }
+}
+
+/// The node's HTTPS address; `None` until it has a certificate. A request that times out is repeated until `deadline`:
+/// for its first answer, the node encodes the specification at a low priority, which takes long on a busy machine.
+async fn https_url(rpc: &Rpc, deadline: Instant) -> Result<Option<String>, Error> {
+    loop {
+        match rpc.request::<SpecificationPiece>("network_v1_specification", rpc_params![0]).await {
+            Ok(piece) => return Ok(piece.url),
+            Err(ClientError::RequestTimeout) if Instant::now() < deadline => {}
+            Err(error) => return Err(rpc.explain(error)),
         }
     }
 }
@@ -318,5 +326,61 @@ async fn retry<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Erro
             }
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        future::pending,
+        sync::{
+            Arc,
+            atomic::{AtomicBool, Ordering},
+        },
+    };
+
+    use jsonrpsee::RpcModule;
+
+    use super::*;
+    use crate::fake_node::FakeNode;
+
+    const URL: &str = "https://one.example";
+
+    /// Asks for the address of a node that never answers its first request.
+    async fn url_of_busy_node(deadline: Instant) -> Result<Option<String>, Error> {
+        let was_asked = Arc::new(AtomicBool::new(false));
+        let mut module = RpcModule::new(());
+        let answer = move |_, _, _| {
+            let is_first = !was_asked.swap(true, Ordering::Relaxed);
+            async move {
+                if is_first {
+                    pending::<()>().await;
+                }
+                json!({ "hash": "", "text": "", "url": URL, "overlay_bootnodes": [] })
+            }
+        };
+        module.register_async_method("network_v1_specification", answer).unwrap();
+
+        let node = FakeNode::start(module).await;
+        let rpc = Rpc::new(&node.args(), Duration::from_millis(200)).unwrap();
+        https_url(&rpc, deadline).await
+    }
+
+    #[tokio::test]
+    async fn busy_node_is_asked_again_until_the_deadline() {
+        let in_time = url_of_busy_node(Instant::now() + SETTLING_TIME).await;
+        assert_eq!(in_time.unwrap().as_deref(), Some(URL));
+
+        let too_late = url_of_busy_node(Instant::now()).await;
+        assert!(matches!(too_late, Err(Error::Unreachable { .. })), "{too_late:?}");
+    }
+
+    #[tokio::test]
+    async fn stopped_node_is_reported_at_once() {
+        let rpc = FakeNode::stopped().rpc();
+        let deadline = Instant::now() + SETTLING_TIME;
+
+        assert!(matches!(https_url(&rpc, deadline).await, Err(Error::Unreachable { .. })));
+        assert!(Instant::now() < deadline);
     }
 }
