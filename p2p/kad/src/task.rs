@@ -415,6 +415,8 @@ impl Dht {
         self.metrics.kad_records.set(gauge(kad.store_mut().len()));
         self.count_routing_table(kad, now);
         let own = key_of(&self.local).and_then(|key| self.reputation.standing(&key));
+        let is_graylisted = own.is_some_and(|standing| standing.graylisted());
+        self.has_changed |= self.announcer.set_graylisted(is_graylisted, now);
         self.announcer.on_tick(&client.advertised_addresses(), own.is_some(), now);
         self.show_announcements();
     }

@@ -121,6 +121,8 @@ pub struct Announcer {
     tokens: TokenBucket,
     /// Peers in the routing table.
     peers: usize,
+    /// Whether this node's account is graylisted. No round starts then.
+    is_graylisted: bool,
     /// Size of the network at the last refresh of the table, until all keys were compared with it.
     new_reach: Option<u32>,
     /// The addresses that the records carry, and since when this node has had others.
@@ -149,6 +151,7 @@ impl Announcer {
             rate: TokenRate::per_second(UNBOUND_RATE, BURST),
             tokens: TokenBucket::default(),
             peers: 0,
+            is_graylisted: false,
             new_reach: None,
             addresses: BTreeSet::new(),
             moved_at: None,
@@ -244,7 +247,8 @@ impl Announcer {
 
     /// Time at which [`Self::next_lookup`] has a key if nothing else happens.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
-        if self.peers == 0 || self.searching.is_some() || self.rounds.len() >= MAX_ROUNDS {
+        let is_busy = self.searching.is_some() || self.rounds.len() >= MAX_ROUNDS;
+        if self.peers == 0 || self.is_graylisted || is_busy {
             return None;
         }
         let due =
@@ -351,6 +355,38 @@ impl Announcer {
     /// Sets the size of the routing table.
     pub fn set_peers(&mut self, peers: usize) {
         self.peers = peers;
+    }
+
+    /// Sets whether this node's account is graylisted, and returns whether that has changed.
+    ///
+    /// Peers delete the records of a graylisted provider, and refuse new ones. So each change makes all
+    /// keys new again, and they wait until the account is no longer graylisted.
+    pub(crate) fn set_graylisted(&mut self, is_graylisted: bool, now: Instant) -> bool {
+        if self.is_graylisted == is_graylisted {
+            return false;
+        }
+        self.is_graylisted = is_graylisted;
+
+        self.earlier.clear();
+        self.rounds.values_mut().for_each(|round| round.keys.clear());
+        self.unannounced = self.entries.len();
+        self.deadlines = Deadlines::default();
+        let mut queue = Vec::new();
+        for (key, entry) in &mut self.entries {
+            let wanted_at = entry.wanted_at.min(now);
+            *entry = Entry {
+                due: Some(now),
+                wanted_at,
+                announced_ms: None,
+                failures: 0,
+                reach: None,
+                ..*entry
+            };
+            self.deadlines.insert(wanted_at);
+            queue.push((now, entry.point, *key));
+        }
+        self.queues = [BTreeSet::from_iter(queue), BTreeSet::new()];
+        true
     }
 
     /// Handles the result of a lookup of this node's own point.

@@ -165,6 +165,28 @@ fn only_keys_of_a_split_are_repeated_after_it() {
 }
 
 #[test]
+fn all_keys_are_announced_as_soon_as_a_graylisting_ends() {
+    let mut world = World::new(20, 10);
+    world.run(HOUR);
+    // The next try of this key is minutes away.
+    world.refusing = 20;
+    world.provide(10);
+    world.run(HOUR);
+
+    assert!(world.announcer.set_graylisted(true, world.now));
+    assert!(!world.announcer.set_graylisted(true, world.now));
+    assert_eq!(world.run(HOUR), 0);
+    assert_eq!(world.provide(0), AnnounceStatus::Pending);
+    assert_eq!(world.announcer.status().unannounced, 11);
+    assert_eq!(world.announcer.announced(world.clocks().1), []);
+
+    world.refusing = 0;
+    world.announcer.set_graylisted(false, world.now);
+    assert_eq!(world.run(SECOND), 11);
+    assert_eq!(world.announcer.status().unannounced, 0);
+}
+
+#[test]
 fn address_change_repeats_some_keys() {
     let mut world = World::new(3, 1000);
     world.tick(&[1, 9]);
@@ -196,7 +218,7 @@ fn restart_and_suspension_repeat_what_is_due() {
 proptest! {
     /// In any order of calls, the limits, counts and deadlines hold, and each key is announced in the end.
     #[test]
-    fn no_key_is_lost(ops in prop::collection::vec((0u8..6, 0u32..8, any::<bool>()), 0..100)) {
+    fn no_key_is_lost(ops in prop::collection::vec((0u8..7, 0u32..8, any::<bool>()), 0..100)) {
         let mut world = World::new(3, 0);
         (world.announcer.config.max_kept, world.announcer.config.max_cached) = (4, 2);
         let (closest, mut pending) = (world.closest(&Key::test(0)), Vec::new());
@@ -208,6 +230,7 @@ proptest! {
                 2 => _ = announcer.next_lookup(clocks.0),
                 3 => pending.extend(announcer.on_closest(&closest, flag, clocks.0).iter().flat_map(|it| [it.round; 3])),
                 4 => pending.pop().into_iter().for_each(|id| announcer.on_sent(id, flag, clocks)),
+                5 => _ = announcer.set_graylisted(flag, clocks.0),
                 _ => world.now += SECOND * n,
             }
             let SweepStatus { kept, cached, .. } = world.announcer.status();
@@ -215,6 +238,7 @@ proptest! {
             let earliest = world.announcer.entries.values().map(|entry| entry.wanted_at).min();
             prop_assert_eq!(world.announcer.deadlines.earliest(), earliest);
         }
+        world.announcer.set_graylisted(false, world.now);
         world.announcer.on_closest(&[], false, world.now);
         pending.into_iter().for_each(|id| world.announcer.on_sent(id, false, world.clocks()));
         world.run(HOUR);

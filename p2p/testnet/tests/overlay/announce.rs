@@ -1,9 +1,9 @@
 //! Announcing over the network: peers receive a node's provider records in batches.
 
-use crate::nodes::{start, start_on, stop_all};
+use crate::nodes::{identity, poll_until, start, start_on, stop_all};
 use futures::future::join_all;
 use nsn_p2p::{
-    Config, PeerId,
+    Config, PeerId, Standing,
     dht::{AnnounceStatus, Key, ProvideClass, ProvideError},
 };
 use nsn_testnet::{Node, Testnet};
@@ -105,6 +105,30 @@ async fn peer_that_drops_records_is_detected() {
     assert_found(&nodes[0], &keys, publisher.peer_id()).await;
     stop_all(nodes).await;
     publisher.stop().await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn records_return_after_a_graylisting() {
+    const PROVIDER: u8 = 99;
+    let net = Testnet::start(2, |_| {}).await.unwrap();
+    let bootnodes = vec![net.nodes[0].address().await.unwrap()];
+    let provider = start_on(&net.reputation, PROVIDER, bootnodes, |_| {});
+    let keys = keys(10);
+    let held = async || net.nodes[0].overlay.dht.status().await.unwrap().records;
+    let unannounced = async || provider.overlay.dht.status().await.unwrap().unannounced;
+    announce(&provider, &keys).await;
+    poll_until(20, async || held().await == keys.len()).await;
+
+    let graylisted = Standing { seeder: 0, ..Standing::NEUTRAL };
+    net.reputation.set(identity(PROVIDER).key(), Some(graylisted));
+    poll_until(20, async || held().await == 0).await;
+    poll_until(20, async || unannounced().await == keys.len()).await;
+
+    net.reputation.set(identity(PROVIDER).key(), Some(Standing::NEUTRAL));
+    poll_until(20, async || held().await == keys.len()).await;
+    provider.wait_until_announced().await.unwrap();
+    provider.stop().await.unwrap().unwrap();
+    net.stop().await.unwrap();
 }
 
 #[tokio::test]
