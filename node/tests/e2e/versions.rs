@@ -24,6 +24,9 @@ use crate::{
     upgrade::slot,
 };
 
+/// The most copies that a film can have. There are more versions with storage nodes than that.
+const MAX_COPIES: usize = 5;
+
 /// The program of a released version.
 fn released_program(version: &str) -> String {
     let folder =
@@ -163,6 +166,12 @@ async fn exchange_films(peers: &[Peer]) {
     }
 }
 
+/// The PeerIds of the responsible nodes in an answer of `content_v1_storageNodes`.
+fn responsible(nodes: &Value) -> impl Iterator<Item = &Value> {
+    let nodes = nodes.as_array().unwrap().iter();
+    nodes.filter(|node| node["responsible"] == true).map(|node| &node["peer_id"])
+}
+
 /// The storage nodes keep what each of them registers. The version of `first` knows no storage nodes.
 async fn keep_films(first: &Peer, storage_nodes: &[Peer]) {
     // Storage nodes announce no shards, so a relay of that version needs their addresses.
@@ -182,11 +191,16 @@ async fn keep_films(first: &Peer, storage_nodes: &[Peer]) {
         let options = ["--units=1", "--key-file", &key_of(peer), "--rpc-url", &peer.node.rpc_url];
         peer.run(&[&["storage", "register"], &options[..]].concat()).await;
     }
-    let copies = format!("--copies={}", storage_nodes.len());
+    let copies = format!("--copies={MAX_COPIES}");
+    let newest = &storage_nodes.last().unwrap().node;
     for peer in storage_nodes {
         // Returns when all copies exist.
         let film = peer.publish("kept.mp4", &["--account", &key_of(peer), &copies]).await;
-        for other in storage_nodes {
+        let is_placed = |nodes: &Value| responsible(nodes).count() == MAX_COPIES;
+        let nodes =
+            newest.call_until("content_v1_storageNodes", rpc_params![&film.1], is_placed).await;
+        for id in responsible(&nodes) {
+            let other = storage_nodes.iter().find(|other| other.id == *id).unwrap();
             for viewer in [first, peer] {
                 let got = viewer.get(&film, &other.node).await;
                 assert_eq!(got["from_upstream"], 0, "{}: {got}", other.program);
