@@ -265,19 +265,19 @@ async fn share_chain(creator: &str, has_catalogue: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes three minutes and released programs; scripts/test.sh --long runs it"]
+#[ignore = "takes up to five minutes and released programs; scripts/test.sh --long runs it"]
 async fn versions_share_a_chain_of_the_first() {
     share_chain(&programs()[0], false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes three minutes and released programs; scripts/test.sh --long runs it"]
+#[ignore = "takes up to five minutes and released programs; scripts/test.sh --long runs it"]
 async fn versions_share_a_chain_of_the_last_release() {
     share_chain(&programs()[VERSIONS.len() - 1], true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes three minutes and released programs; scripts/test.sh --long runs it"]
+#[ignore = "takes up to five minutes and released programs; scripts/test.sh --long runs it"]
 async fn versions_share_a_new_chain() {
     share_chain(&NODE, true).await;
 }
