@@ -37,7 +37,7 @@ const BURST: u32 = 800;
 /// Keys that an incomplete lookup counts as, so that a node without a network makes few.
 const FAILURE_COST: u32 = 40;
 
-/// Keys that are announced again after a restart or an address change, and such changes per minute.
+/// Keys that are announced again after an address change, and such changes per minute.
 /// A peer stores a provider's addresses once for all its records, so these update up to 5,120 peers.
 const ADDRESS_KEYS: usize = 256;
 const ADDRESS_CHANGES: u32 = 4;
@@ -112,8 +112,6 @@ pub struct Announcer {
     unannounced: usize,
     /// Announcements before the restart, of keys that were not provided again yet.
     earlier: HashMap<Key, u64>,
-    /// Number of such keys that were provided again.
-    claimed: usize,
     /// The point whose closest peers are being looked up.
     searching: Option<Point>,
     rounds: HashMap<u64, Round>,
@@ -145,7 +143,6 @@ impl Announcer {
             counts: [0; 3],
             unannounced: 0,
             earlier: HashMap::new(),
-            claimed: 0,
             searching: None,
             rounds: HashMap::new(),
             rate: TokenRate::per_second(UNBOUND_RATE, BURST),
@@ -183,15 +180,12 @@ impl Announcer {
             *of_class(&mut self.counts, before) -= 1;
         } else {
             let earlier = self.earlier.remove(&key);
-            let left = earlier.and_then(|at| self.time_left(at, now_ms));
-            self.claimed += usize::from(left.is_some());
-            self.unannounced += usize::from(left.is_none());
-            let wait = left.filter(|_| self.claimed > ADDRESS_KEYS);
-            let wanted_at = now + wait.unwrap_or(self.config.sweep.collect);
-            let (point, announced_ms) = (Point::of_key(&key), left.and(earlier));
+            let announced_ms = earlier.filter(|at| self.time_left(*at, now_ms).is_some());
+            self.unannounced += usize::from(announced_ms.is_none());
+            let wanted_at = now + self.config.sweep.collect;
             let entry = Entry {
                 class,
-                point,
+                point: Point::of_key(&key),
                 due: None,
                 wanted_at,
                 announced_ms,
@@ -463,6 +457,9 @@ impl Announcer {
     }
 
     /// Takes the announcements before a restart. They count if the key is provided again.
+    ///
+    /// Such a key is still repeated, after the new ones: this node cannot know whether peers have deleted
+    /// its records while it was off, as they do during a graylisting.
     pub(crate) fn restore(&mut self, announced: Vec<(Key, u64)>) {
         self.earlier = announced.into_iter().collect();
     }

@@ -201,7 +201,7 @@ fn address_change_repeats_some_keys() {
 }
 
 #[test]
-fn restart_and_suspension_repeat_what_is_due() {
+fn restart_repeats_all_keys_after_the_new_ones() {
     let mut world = World::new(3, 1000);
     world.run(HOUR);
     let saved = world.announcer.announced(world.clocks().1);
@@ -209,10 +209,23 @@ fn restart_and_suspension_repeat_what_is_due() {
     world.announcer.restore(saved);
     world.grow(3);
     assert!((0..1000).all(|n| world.provide(n) == AnnounceStatus::Confirmed));
-    assert_eq!(world.run(HOUR), ADDRESS_KEYS, "the addresses may have changed");
+    assert_eq!(world.provide(1000), AnnounceStatus::Pending);
+
+    world.sent.clear();
+    assert_eq!(world.run(HOUR), 1001, "peers may have deleted the records");
+    assert_eq!(world.sent[0].0, Key::test(1000));
+}
+
+#[test]
+fn suspension_repeats_what_is_due() {
+    let mut world = World::new(3, 700);
+    world.run(HOUR);
+    (700..1000).for_each(|n| _ = world.provide(n));
+    assert_eq!(world.run(HOUR), 300);
+
     let (now, now_ms) = world.clocks();
     world.announcer.on_resumed((now, now_ms + 10 * 3_600_000 + 600_000));
-    assert_eq!(world.run(HOUR), 1000 - ADDRESS_KEYS);
+    assert_eq!(world.run(HOUR), 700);
 }
 
 proptest! {
