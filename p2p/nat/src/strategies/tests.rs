@@ -411,6 +411,17 @@ fn quic_without_data_changes_to_tcp_for_one_peer_and_then_for_all() {
 }
 
 #[test]
+fn last_of_two_quic_connections_without_data_changes_to_tcp() {
+    let (mut paths, now) = (paths(|_| {}), Instant::now());
+    assert!(!prefers_tcp(&mut paths, 1, now));
+    paths.on_established(id(1), peer(1), OVER_QUIC, now);
+    assert_eq!(lose_quic_before_data(&mut paths, 1, now), None);
+
+    let redial = paths.on_closed(id(1), CloseCause::Timeout, now);
+    assert_eq!(redial, Some(Action::Dial(peer(1), vec![direct(1)])));
+}
+
+#[test]
 fn peers_cannot_make_working_quic_look_filtered() {
     let (mut paths, now) = (paths(|_| {}), Instant::now());
     paths.on_established(id(1), peer(1), OVER_QUIC, now);

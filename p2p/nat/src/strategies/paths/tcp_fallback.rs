@@ -60,9 +60,9 @@ impl Paths {
         let is_connected = self.best(&peer).is_some();
         let entry = self.peer(peer);
         entry.quic_failed = Some(now);
-        let addresses = std::mem::take(&mut entry.dialled_tcp);
-        let needs_dial = !closed.origin.inbound && !is_connected && !addresses.is_empty();
-        needs_dial.then_some(Action::Dial(peer, addresses))
+        // The addresses stay while the peer has another connection, which may end in the same way.
+        let needs_dial = !closed.origin.inbound && !is_connected && !entry.dialled_tcp.is_empty();
+        needs_dial.then(|| Action::Dial(peer, std::mem::take(&mut entry.dialled_tcp)))
     }
 
     /// Expires old failures, and returns the trial of QUIC if one is due.
