@@ -412,7 +412,8 @@ fn quic_without_data_changes_to_tcp_for_one_peer_and_then_for_all() {
 
 #[test]
 fn last_of_two_quic_connections_without_data_changes_to_tcp() {
-    let (mut paths, now) = (paths(|_| {}), Instant::now());
+    let mut paths = paths(|_| {});
+    let now = Instant::now();
     assert!(!prefers_tcp(&mut paths, 1, now));
     paths.on_established(id(1), peer(1), OVER_QUIC, now);
     assert_eq!(lose_quic_before_data(&mut paths, 1, now), None);
