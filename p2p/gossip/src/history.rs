@@ -9,7 +9,10 @@ use crate::{
     message_key::{Head, Key},
 };
 use codec::{Decode, Encode};
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, Instant},
+};
 
 /// Length of a span of creation times, in milliseconds. The first span begins at the Unix epoch.
 const SPAN_MS: u64 = 2000;
@@ -46,11 +49,11 @@ pub(crate) struct Listed {
 }
 
 /// The messages that were created within one span.
-#[derive(Default)]
 pub(crate) struct Span {
     /// The exclusive or of the first eight bytes of their keys.
     pub(crate) digest: u64,
     pub(crate) messages: Vec<Listed>,
+    last_arrival: Instant,
 }
 
 /// The digests of consecutive spans.
@@ -85,7 +88,7 @@ impl History {
     }
 
     /// Adds a message, unless it is known.
-    pub(crate) fn insert(&mut self, key: Key, message: &Message) {
+    pub(crate) fn insert(&mut self, key: Key, message: &Message, now: Instant) {
         if self.contains(key) {
             return;
         }
@@ -94,7 +97,9 @@ impl History {
         let trace = Trace { topic, created_ms, head: Head::of(&message.payload) };
         self.records.insert(key, Record { trace, is_forwarded: false });
 
-        let span = self.spans.entry(created_ms / SPAN_MS).or_default();
+        let empty = Span { digest: 0, messages: Vec::new(), last_arrival: now };
+        let span = self.spans.entry(created_ms / SPAN_MS).or_insert(empty);
+        span.last_arrival = now;
         span.digest ^= u64::from_le_bytes(key.0.first_chunk().copied().unwrap_or_default());
         let payload_len = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
         span.messages.push(Listed { key, payload_len });
@@ -118,11 +123,14 @@ impl History {
         now_ms.saturating_sub(self.max_ttl_ms + self.max_skew_ms)
     }
 
-    /// Forgets the messages that cannot come again.
-    pub(crate) fn trim(&mut self, now_ms: u64) {
+    /// Forgets the messages that cannot come again. They must be old by the monotonic clock too, since a fast wall
+    /// clock may be set back. So a message that has come late is kept up to twice as long.
+    pub(crate) fn trim(&mut self, now: Instant, now_ms: u64) {
         let first = self.oldest_ms(now_ms) / SPAN_MS;
-        while let Some(span) = self.spans.first_entry().filter(|span| *span.key() < first) {
-            for listed in span.remove().messages {
+        let retention = Duration::from_millis(self.max_ttl_ms + self.max_skew_ms);
+        let old = self.spans.extract_if(..first, |_, span| now - span.last_arrival >= retention);
+        for (_, span) in old {
+            for listed in span.messages {
                 self.records.remove(&listed.key);
             }
         }
@@ -175,7 +183,7 @@ mod tests {
         let mut history = History::new(&Config::default(), 0);
         for age in ages_ms {
             let arrival = arrival(NOW - age, vec![1]);
-            history.insert(arrival.stored.key, &arrival.message);
+            history.insert(arrival.stored.key, &arrival.message, Instant::now());
         }
         history
     }
@@ -202,9 +210,18 @@ mod tests {
     fn message_is_known_until_it_cannot_be_replayed() {
         let mut history = history([0]);
         let key = arrival(NOW, vec![1]).stored.key;
-        history.trim(NOW + 130_000);
+        let later = Instant::now() + Duration::from_secs(130);
+        history.trim(later, NOW + 130_000);
         assert!(history.mark_forwarded(key) && !history.mark_forwarded(key));
-        history.trim(NOW + 130_000 + SPAN_MS);
+        history.trim(later, NOW + 130_000 + SPAN_MS);
         assert!(!history.contains(key));
+    }
+
+    #[test]
+    fn message_stays_known_while_the_clock_is_fast() {
+        let start = Instant::now();
+        let mut history = history([0]);
+        history.trim(start + Duration::from_secs(129), NOW + 3_600_000);
+        assert!(history.contains(arrival(NOW, vec![1]).stored.key));
     }
 }

@@ -106,7 +106,10 @@ impl Logs {
     pub fn new(config: &Config, metrics: &GossipMetrics, folder: Option<&Path>) -> Self {
         let history = History::new(config, unix_ms());
         let mut records = folder.map(journal::read).unwrap_or_default();
-        records.retain(|record| record.created_ms >= history.oldest_ms(history.started_ms));
+        // The age counts from the newest message, since the clock may be fast at a start, and be set back later.
+        let newest_ms = records.iter().map(|record| record.created_ms).max().unwrap_or(0);
+        let oldest_ms = history.oldest_ms(newest_ms.min(history.started_ms));
+        records.retain(|record| record.created_ms >= oldest_ms);
         let mut saved = folder.map(own_messages::read).unwrap_or_default();
         saved.retain(|message| message.expires_ms > history.started_ms);
 
@@ -264,7 +267,7 @@ impl LogWriter {
     }
 
     pub(crate) fn append(&self, arrival: Arrival, now: Instant) {
-        self.history().insert(arrival.stored.key, &arrival.message);
+        self.history().insert(arrival.stored.key, &arrival.message, now);
 
         let shared = self.of(arrival.message.topic);
         let mut state = lock(&shared.state);

@@ -402,7 +402,7 @@ impl Gossip {
         self.update_scores(&mut behaviours, now);
 
         self.check_isolation(now, now_ms);
-        self.logs.history().trim(now_ms);
+        self.logs.history().trim(now, now_ms);
         self.select_neighbours(&behaviours);
         self.with_exchange(&mut behaviours, now, now_ms, |exchange, cx| exchange.on_tick(cx));
         self.metrics.unfinished_bytes.set(gauge(self.exchange.unfinished_bytes()));

@@ -161,6 +161,30 @@ async fn reader_with_a_wrong_clock_gets_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn corrected_clock_repeats_no_message() {
+    /// Several of the rounds in which neighbours compare their messages.
+    const COMPARISONS: Duration = Duration::from_secs(15);
+
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), 0) else { return };
+    let origin = Node::start(&Setup::validator(&["--super-node"]));
+    let mut setup = relay_setup(&origin, &[]).await;
+    setup.runner = clock.runner();
+    let reader = Node::start(&setup);
+    let has_message = |page: &Value| page["messages"][0]["payload"] == "0x01";
+    origin.call_until("p2p_v1_publish", rpc_params!["tasks", "0x01"], |_| true).await;
+    let read = reader.call_until("p2p_v1_messages", rpc_params!["tasks"], has_message).await;
+    let after = || rpc_params!["tasks", json!({ "after": read["next"] })];
+
+    clock.set(HOUR);
+    reader.call_until("p2p_v1_messages", after(), |page| page["gap"] == true).await;
+    clock.set(0);
+    tokio::time::sleep(COMPARISONS).await;
+
+    assert_eq!(reader.call("p2p_v1_messages", after()).await["messages"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn relay_and_viewer_go_on_after_sleeping() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 0) else { return };
