@@ -149,13 +149,23 @@ pub(super) struct State {
     twin: Option<(u32, Instant)>,
     /// Outlasts a sync that ends without progress, since the SDK disconnects peers that do not deliver.
     sync: Option<SyncProgress>,
+    /// Kinds of the problems with keys and reputation that the last call has returned.
+    reported: Vec<&'static str>,
 }
 
 impl State {
     /// The state of a node that starts now, on a chain with this block time.
     pub(super) fn new(slot: Duration, now: Instant) -> Self {
         let height = Height { number: 0, since: now };
-        Self { slot, in_sync_since: now, best: height, finalized: height, twin: None, sync: None }
+        Self {
+            slot,
+            in_sync_since: now,
+            best: height,
+            finalized: height,
+            twin: None,
+            sync: None,
+            reported: Vec::new(),
+        }
     }
 
     /// Time without progress after which something is wrong.
@@ -168,7 +178,8 @@ impl State {
         self.sync = self.sync.filter(|sync| sync.best == best && sync.warp_bytes == warp_bytes);
         if input.is_syncing {
             let sync = self.sync.or(Some(SyncProgress { best, warp_bytes, since: now }));
-            *self = Self { twin: self.twin, sync, ..Self::new(self.slot, now) };
+            let reported = std::mem::take(&mut self.reported);
+            *self = Self { twin: self.twin, sync, reported, ..Self::new(self.slot, now) };
         }
 
         self.best.update(input.best, now);
@@ -183,21 +194,36 @@ impl State {
 /// Returns the current problems, at most one of each kind. Called every few seconds.
 ///
 /// A node that has just started or synced is given time to find peers and to reach the chain's
-/// present state, since older blocks say nothing about its keys and its reputation.
+/// present state, since older blocks say nothing about its keys and its reputation. A problem with these that is
+/// already known stays meanwhile, since nothing has solved it.
 pub(super) fn judge(state: &mut State, input: &Input, now: Instant) -> Vec<Problem> {
     state.update(input, now);
     let mut problems: Vec<Problem> = twin(state).into_iter().collect();
     problems.extend(stalled_sync(state, now));
-    if now.duration_since(state.in_sync_since) >= state.patience() {
+
+    let is_current = now.duration_since(state.in_sync_since) >= state.patience();
+    if is_current {
         // Without new blocks there is nothing to finalise.
         let chain = no_block(state, input, now).or_else(|| no_finality(state, input, now));
         problems.extend(chain);
-        problems.extend(input.own.as_ref().and_then(|own| validator(own, input)));
-        problems.extend(input.low_score.as_ref().map(low_reputation));
-        // Without a peer, the key may be bound in a block that the node does not have.
-        let region = input.unlisted_in.as_ref().filter(|_| input.peers > 0);
-        problems.extend(region.map(|region| not_listed(region)));
     }
+
+    // Without a peer, keys may have been registered or bound in a block that the node does not have.
+    let is_alone = input.peers == 0;
+    let may_be_registered =
+        is_alone && input.validators != 1 && input.own == Some(Validator::Unregistered);
+    let own = input.own.as_ref().and_then(|own| validator(own, input));
+    let low_score = input.low_score.as_ref().map(low_reputation);
+    let unlisted = input.unlisted_in.as_deref().map(not_listed);
+
+    let is_known = |problem: &Problem| state.reported.contains(&problem.kind);
+    let mut standing = Vec::new();
+    standing.extend(own.filter(|it| is_known(it) || is_current && !may_be_registered));
+    standing.extend(low_score.filter(|it| is_known(it) || is_current));
+    standing.extend(unlisted.filter(|it| is_known(it) || is_current && !is_alone));
+
+    state.reported = standing.iter().map(|problem| problem.kind).collect();
+    problems.extend(standing);
     problems
 }
 
@@ -271,8 +297,6 @@ fn no_finality(state: &State, input: &Input, now: Instant) -> Option<Problem> {
 
 fn validator(own: &Validator, input: &Input) -> Option<Problem> {
     match own {
-        // Without a peer, the keys may have been registered in a block that the node does not have.
-        Validator::Unregistered if input.peers == 0 && input.validators != 1 => None,
         Validator::Unregistered => Some(problem(
             "session_keys_missing",
             "this node runs with --validator, but the chain knows none of its session keys"

@@ -180,6 +180,24 @@ fn relay_with_an_unbound_key_is_not_listed() {
 }
 
 #[test]
+fn known_problem_outlasts_a_cut_and_the_sync_after_it() {
+    let cut = 2 * MINUTE..4 * MINUTE;
+    let sync = 4 * MINUTE..5 * MINUTE;
+    let problems = observe(|slot| Input {
+        own: Some(Validator::Unregistered),
+        unlisted_in: Some("eu".to_owned()),
+        peers: if cut.contains(&slot) { 0 } else { 3 },
+        is_syncing: sync.contains(&slot),
+        ..healthy(slot)
+    });
+
+    for in_slot in &problems[MINUTE as usize..] {
+        let kinds: Vec<_> = in_slot.iter().map(|problem| problem.kind).collect();
+        assert_eq!(kinds, ["session_keys_missing", "relay_not_listed"]);
+    }
+}
+
+#[test]
 fn problem_ends_with_its_cause() {
     let stalled = observe(|slot| {
         let finalized = if slot < 5 * MINUTE { 998 } else { 998 + slot };
