@@ -56,6 +56,13 @@ impl Clock {
         ];
         ["env".to_owned()].into_iter().chain(variables).collect()
     }
+
+    /// The setup of a relay that has this clock.
+    async fn relay_setup(&self, bootnode: &Node) -> Setup {
+        let mut setup = relay_setup(bootnode, &[]).await;
+        setup.runner = self.runner();
+        setup
+    }
 }
 
 /// A relay whose clock is off for a while names the fault, serves what it has, and follows the chain
@@ -64,9 +71,7 @@ async fn jump_and_return(seconds: i64) {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 0) else { return };
     let origin = Node::start(&Setup::validator(&["--super-node"]));
-    let mut setup = relay_setup(&origin, &[]).await;
-    setup.runner = clock.runner();
-    let relay = Node::start(&setup);
+    let relay = Node::start(&clock.relay_setup(&origin).await);
     relay.wait_overlay_peers(1).await;
     relay.wait_height(1).await;
     let film = origin.publish_film("film.mp4", 2_500_000).await;
@@ -99,9 +104,7 @@ async fn node_with_a_fast_clock_says_that_peers_drop_its_messages() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 20) else { return };
     let origin = Node::start(&Setup::validator(&["--super-node"]));
-    let mut setup = relay_setup(&origin, &[]).await;
-    setup.runner = clock.runner();
-    let fast = Node::start(&setup);
+    let fast = Node::start(&clock.relay_setup(&origin).await);
     let message = || rpc_params!["tasks", "0x01"];
 
     // No call may succeed between the first peer's connection and its answer about the time.
@@ -128,9 +131,7 @@ async fn read_with_a_wrong_clock(seconds: i64) {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), seconds) else { return };
     let origin = Node::start(&Setup::validator(&["--super-node"]));
-    let mut setup = relay_setup(&origin, &[]).await;
-    setup.runner = clock.runner();
-    let reader = Node::start(&setup);
+    let reader = Node::start(&clock.relay_setup(&origin).await);
 
     let start = reader.call("p2p_v1_messages", rpc_params!["tasks"]).await;
     let after = |page: &Value| rpc_params!["tasks", json!({ "after": page["next"] })];
@@ -168,9 +169,7 @@ async fn corrected_clock_repeats_no_message() {
     let dir = tempfile::tempdir().unwrap();
     let Some(clock) = Clock::new(dir.path(), 0) else { return };
     let origin = Node::start(&Setup::validator(&["--super-node"]));
-    let mut setup = relay_setup(&origin, &[]).await;
-    setup.runner = clock.runner();
-    let reader = Node::start(&setup);
+    let reader = Node::start(&clock.relay_setup(&origin).await);
     let has_message = |page: &Value| page["messages"][0]["payload"] == "0x01";
     origin.call_until("p2p_v1_publish", rpc_params!["tasks", "0x01"], |_| true).await;
     let read = reader.call_until("p2p_v1_messages", rpc_params!["tasks"], has_message).await;
@@ -182,6 +181,28 @@ async fn corrected_clock_repeats_no_message() {
     tokio::time::sleep(COMPARISONS).await;
 
     assert_eq!(reader.call("p2p_v1_messages", after()).await["messages"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_with_a_fast_clock_repeats_no_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), 0) else { return };
+    let origin = Node::start(&Setup::validator(&["--super-node"]));
+    let setup = clock.relay_setup(&origin).await;
+    let reader = Node::start(&setup);
+    let has_message = |page: &Value| page["messages"][0]["payload"] == "0x01";
+    origin.call_until("p2p_v1_publish", rpc_params!["tasks", "0x01"], |_| true).await;
+    let read = reader.call_until("p2p_v1_messages", rpc_params!["tasks"], has_message).await;
+    assert!(reader.stop().1.success());
+
+    clock.set(HOUR);
+    let reader = Node::start(&setup);
+    reader.wait_overlay_peers(1).await;
+    clock.set(0);
+    reader.call_until("p2p_v1_messages", rpc_params!["tasks"], has_message).await;
+
+    let after = rpc_params!["tasks", json!({ "after": read["next"] })];
+    assert_eq!(reader.call("p2p_v1_messages", after).await["messages"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
