@@ -1,7 +1,7 @@
 /**
  * `publish()`, its command and links, with real nodes: `npm run test:publish`.
  *
- * `NSN_NODE` is the program. With `NSN_RELEASED`, the storage nodes are those of the last release.
+ * `NSN_NODE` is the program. With `NSN_RELEASED`, the storage nodes are those of b303d338.
  */
 /* global window */
 import assert from 'node:assert/strict';

@@ -54,9 +54,12 @@ export async function startNetwork(publishers) {
         return node;
     };
 
-    const [gateway, ...storage] = await Promise.all([
+    const starting = [
         startNode('gateway', '--relay', { chain, join: validator, settings }),
         ...['Dave', 'Eve', 'Ferdie'].map(startStorage),
-    ]);
+    ];
+    // A node that started after another had failed would never be stopped, so the test would not end.
+    await Promise.allSettled(starting);
+    const [gateway, ...storage] = await Promise.all(starting);
     return { validator, gateway, storage };
 }
