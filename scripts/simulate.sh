@@ -2,7 +2,7 @@
 # Runs the overlay, and stock libp2p beside it, on a simulated internet in virtual time. Prints one JSON object per line
 # on standard output, and progress on standard error. The same arguments give the same results.
 #
-#   scripts/simulate.sh gossip | burst | large | cuts | lookups | faults | day [OPTION]...
+#   scripts/simulate.sh gossip | burst | large | cuts | lookups | faults | day | self-test [OPTION]...
 #
 # `scripts/simulate.sh SCENARIO --help` lists the options, and docs/design/simulator.md explains the results.
 set -euo pipefail

@@ -42,7 +42,7 @@ enum Descriptor {
     Socket { host: Host, port: Option<u16> },
     /// A second descriptor of a socket. libp2p-quic reads the address from one.
     Duplicate(SocketAddrV4),
-    /// Another descriptor that a runtime waits for. Other threads write to one to wake the runtime.
+    /// Another descriptor that a runtime waits for. Tokio writes to one when a timer has changed.
     Waker(Host),
 }
 

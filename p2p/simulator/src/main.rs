@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use nsn_simulator::{
     clock,
     kernel::kernel,
-    scenarios::{Setup, cuts, day, faults, gossip, large, lookups},
+    scenarios::{Setup, cuts, day, faults, gossip, large, lookups, self_test},
 };
 use nsn_testnet::bench::report::Failure;
 use std::{
@@ -51,6 +51,8 @@ enum Scenario {
     Faults(faults::Options),
     /// Growth of memory, tasks and sockets in a day with messages, lookups and restarts
     Day(day::Options),
+    /// Whether the simulator itself wakes waiting tasks without delay
+    SelfTest,
 }
 
 /// The beginning of each line of the log: the virtual time, and the address of the host.
@@ -60,7 +62,8 @@ fn write_time_and_host(line: &mut Writer<'_>) -> fmt::Result {
 }
 
 fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
-    if option_env!("NSN_SIMULATOR_TIMER").is_none() {
+    let has_nodes = !matches!(scenario, Scenario::SelfTest);
+    if has_nodes && option_env!("NSN_SIMULATOR_TIMER").is_none() {
         return Err("this build has libp2p's real timer; run scripts/simulate.sh".into());
     }
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
@@ -80,6 +83,7 @@ fn run(Arguments { scenario, setup }: Arguments) -> Result<(), Failure> {
         Scenario::Lookups(options) => lookups::run(setup, &options),
         Scenario::Faults(options) => faults::run(setup, &options),
         Scenario::Day(options) => day::run(setup, &options),
+        Scenario::SelfTest => self_test::run(setup),
     };
     Ok(outcomes?.iter().try_for_each(|outcome| outcome.print())?)
 }

@@ -12,6 +12,7 @@ use std::{
     collections::BTreeMap,
     fs,
     future::{pending, poll_fn},
+    ops::RangeBounds,
     path::PathBuf,
     pin::{Pin, pin},
     rc::Rc,
@@ -19,7 +20,7 @@ use std::{
         Arc, Barrier, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    task::Poll,
+    task::{Context, Poll, Wake, Waker},
     thread,
     time::Duration,
 };
@@ -46,17 +47,52 @@ pub fn simulate<T>(seed: u64, scenario: impl Future<Output = T>) -> T {
     let operator = kernel().internet.add_host(Line { mbit: 1, queue: Duration::ZERO, loss: 0.0 });
     let _process = Process::start(operator);
 
+    let woken = Arc::new(WakeFlag::default());
+    let waker = Waker::from(Arc::clone(&woken));
     let mut scenario = pin!(scenario);
+    let mut scenario = pin!(poll_fn(|_| scenario.as_mut().poll(&mut Context::from_waker(&waker))));
     loop {
-        let host = kernel().next_turn().expect("a host that has something to do");
+        // The kernel is unlocked before a panic, since printing a backtrace needs it.
+        let next = kernel().next_turn();
+        let host = next.expect("a host that has something to do");
         let Some(runner) = RUNNERS.with_borrow(|runners| runners.get(&host).cloned()) else {
             continue;
         };
         if host != operator {
             runner.take_turn(pin!(pending::<()>()));
+            // Nodes reach each other only by packets, so this one can have woken no other.
+            schedule_woken(host..=host);
+            schedule_woken(operator..=operator);
         } else if let Some(result) = runner.take_turn(scenario.as_mut()) {
             return result;
+        } else {
+            schedule_woken(..);
         }
+        if woken.0.swap(false, SeqCst) {
+            kernel().set_due(operator, Some(clock::now()));
+        }
+    }
+}
+
+/// Gives a turn to those of the hosts whose tasks were woken from outside: by another host, or by a blocking task. Tokio
+/// signals that only to a runtime that sleeps in `epoll_wait`, and between its turns none does.
+fn schedule_woken(hosts: impl RangeBounds<Host>) {
+    RUNNERS.with_borrow(|runners| {
+        for (host, runner) in runners.range(hosts) {
+            if runner.runtime.metrics().global_queue_depth() > 0 {
+                kernel().set_due(*host, Some(clock::now()));
+            }
+        }
+    });
+}
+
+/// Whether the scenario was woken. It is no task, so no queue of tokio shows that.
+#[derive(Default)]
+struct WakeFlag(AtomicBool);
+
+impl Wake for WakeFlag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, SeqCst);
     }
 }
 

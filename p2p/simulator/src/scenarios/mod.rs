@@ -8,6 +8,7 @@ pub mod gossip;
 pub mod large;
 pub mod lookups;
 mod network;
+pub mod self_test;
 mod sides;
 
 pub use network::Setup;
