@@ -31,7 +31,8 @@ overlay.nat.stun.servers = []
 
 def build(copy: Path) -> Path:
     """Builds the copy without optimisation, and returns its program. Later runs reuse the dependencies."""
-    script = '. "$NSN/scripts/lib.sh"; nsn_env; unset SKIP_EXAMPLE_RUNTIME_WASM_BUILD'
+    # Without the Clippy of `.ci/run`: the copy lacks the workspace's exceptions for the SDK's macros.
+    script = '. "$NSN/scripts/lib.sh"; nsn_env; unset SKIP_EXAMPLE_RUNTIME_WASM_BUILD RUSTC_WORKSPACE_WRAPPER'
     script += "; export CARGO_TARGET_DIR=$NSN_CACHE/library"
     script += '; cargo build --locked -p example-node >&2; echo "$CARGO_TARGET_DIR/debug/example-node"'
     environment = os.environ | {"NSN": str(ROOT), "CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_INCREMENTAL": "0"}
