@@ -310,16 +310,20 @@ async fn lose_storage_nodes(nodes: usize, losses: usize, film_len: usize, retire
             let operator_of_lost = lost.operator;
             let key = network.key_file(operator_of_lost);
             let lost = lost.destroy();
-            network.check_through_new_relay(&film).await;
-            nodes.push(network.add_storage_node(*operator, &[]).await);
-            if retires {
-                let retire = ["storage", "retire", "--peer", &lost];
-                signed(&network.validator, &retire, &key).await.unwrap();
-            }
-            let removal = async || network.removal_time(&lost).await;
-            let removed = until(3 * TIMEOUT, "the end of a lost storage node", removal).await;
-            wait_copies(&nodes, &film.id).await;
-            let took = removed.elapsed().unwrap();
+            let repairing = async {
+                nodes.push(network.add_storage_node(*operator, &[]).await);
+                if retires {
+                    let retire = ["storage", "retire", "--peer", &lost];
+                    signed(&network.validator, &retire, &key).await.unwrap();
+                }
+                let removal = async || network.removal_time(&lost).await;
+                let removed = until(3 * TIMEOUT, "the end of a lost storage node", removal).await;
+                let all_exist = async || (copies(&nodes, &film.id).await >= COPIES).then_some(());
+                until(repair, "the repair of the film", all_exist).await;
+                removed.elapsed().unwrap()
+            };
+            // Side by side, since the fetch of a large film can last longer than the repair.
+            let ((), took) = tokio::join!(network.check_through_new_relay(&film), repairing);
             eprintln!("{COPIES} copies {took:?} after the block");
             assert!(took < repair, "{took:?}");
             if retires {
