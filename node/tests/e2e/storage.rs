@@ -96,11 +96,16 @@ impl Network {
 
     /// A chain with the runtime of `program`, whose weeks have so many `blocks`.
     async fn created_by(program: &str, blocks: u32) -> Self {
+        Self::with_genesis(program, |patch| patch["catalogue"]["weekLength"] = json!(blocks)).await
+    }
+
+    /// A chain with the runtime of `program`, whose genesis patch is changed by `edit`.
+    async fn with_genesis(program: &str, edit: impl Fn(&mut Value)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let chain = if program == *NODE { fast("dev") } else { "dev".to_owned() };
         let spec = chain_spec(dir.path(), program, &chain, |genesis| {
             genesis["patch"]["catalogue"]["grace"] = json!(GRACE);
-            genesis["patch"]["catalogue"]["weekLength"] = json!(blocks);
+            edit(&mut genesis["patch"]);
         })
         .await;
         // A window of the fast chain has five seconds for its probes.

@@ -9,9 +9,11 @@ use nsn_runtime::RuntimeCall;
 use super::*;
 use crate::{audits::seeder_of, relay_commands::http_status, released::content_id};
 
-/// Blocks of an audit window, and the number after which a content has been audited in a whole one and
-/// the reports are tallied.
-const WINDOW: u64 = 10;
+/// Blocks of an audit window. In its first half the auditor searches 7,680 contents of each node for
+/// delivered ones, for which a development build needs more than the fast chain's five seconds.
+const WINDOW: u64 = 60;
+
+/// Blocks after which a content has been audited in a whole window, and the reports are tallied.
 const AUDITED: u64 = GRACE + 2 * WINDOW + 3;
 
 /// A call that registers a content.
@@ -96,9 +98,13 @@ async fn missing_disk_is_a_problem() {
 
 /// Ten thousand contents are registered within a minute, a thousand in a block, and never delivered.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes over two minutes; scripts/test.sh --long runs it"]
+#[ignore = "takes three minutes; scripts/test.sh --long runs it"]
 async fn undelivered_contents_harm_no_storage_node() {
-    let network = Network::new().await;
+    let network = Network::with_genesis(&NODE, |patch| {
+        patch["audits"]["windowLength"] = json!(WINDOW);
+        patch["validators"]["sessionLength"] = json!(WINDOW);
+    })
+    .await;
     let validator = &network.validator;
     let nodes = network.add_storage_nodes(&OPERATORS[..COPIES], &[]).await;
 
