@@ -77,7 +77,7 @@ COMPARISONS = [
     Row("sim.lookups.absent_p95", "a lookup among silent nodes for a key without a provider, p95", "{:.2f} s"),
     Row("sim.lookups.p95_lazy", "a lookup, p95, if the other side saves a round trip too", "{:.2f} s"),
     Row("sim.lookups.silent_p95_lazy", "the same while 50 nodes are silent", "{:.2f} s"),
-    Row("dht.versus.provide", "requests of lookups to provide 10,000 keys to 100 nodes", is_in_readme=True),
+    Row("dht.versus.provide", "requests of lookups to provide 10,000 keys to 100 nodes"),
     Row("nat.versus.direct", "NAT traversal: direct paths in 16 pairs of NATs, 100 ms apart", is_in_readme=True),
     Row("nat.versus.arrived", "pairs in which 1 MiB arrives"),
     Row("nat.versus.time", "its mean time, where it arrives with both", "{:.2f} s"),
